@@ -107,7 +107,15 @@ impl Report {
         frame::write(out, b'E', &[fields]);
     }
 
-    pub(crate) fn write(&self, out: &mut BytesMut, kind: u8, severity: &[u8]) {
+    pub(crate) fn write_error(&self, out: &mut BytesMut) {
+        self.write(out, b'E', b"ERROR");
+    }
+
+    pub(crate) fn write_warning(&self, out: &mut BytesMut) {
+        self.write(out, b'N', b"WARNING");
+    }
+
+    fn write(&self, out: &mut BytesMut, kind: u8, severity: &[u8]) {
         let [code, message, hint] = [self.code, &self.message, self.hint].map(str::as_bytes);
         frame::write(
             out,

@@ -2,16 +2,18 @@
 
 use bytes::Buf as _;
 
+use super::exchange::{Event, Own, OwnEvent, Subject};
 use super::lending::{Drawn, Recall};
-use super::link::{Link, Owed, Own, Subject};
-use super::repeat::is_fatal;
+use super::link::Link;
+use super::message::{Response, Status, is_fatal, sqlstate};
+use super::residue::Cleanup;
 use super::statements::Prepared;
-use super::{Conditions, Hindrance, PIECE, Role, Session, Transaction, Unit};
+use super::{Conditions, Hindrance, PIECE, Role, Session, Stage, Transaction};
 use crate::effects::{
     CHANGES_SESSION, DEFINES, DERIVED, DIFFERS, HIDDEN, HIDES, ISOLATES, NEEDS_PRIMARY, PARTS, PREPARES,
     RECALLS, SETS, SETS_ANY, SETS_LOCALLY, TEMPORARY, UNKNOWN, UNSYNCS, VOLATILE, WRITES, releases,
 };
-use crate::frame::{self, Message};
+use crate::frame::Message;
 use crate::sql::{Kind, Traits};
 use crate::{Obstacle, Report};
 
@@ -32,12 +34,15 @@ impl Session {
             *self.link(role) = Some(link);
             return;
         }
-        if role == Role::Primary && link.peer.rest.0 == 0 && link.own.is_empty() {
+        if role == Role::Primary && link.peer.rest.0 == 0 && !link.exchange.owes_proxy() {
             link.peer
                 .input
                 .advance(self.unanswered.broken_off(&link.peer.input));
         }
-        while !self.has_ended && link.last_words.is_none() && link.peer.pass_rest(Some(&mut self.client)) {
+        while !self.request.has_ended()
+            && link.last_words.is_none()
+            && link.peer.pass_rest(Some(&mut self.client))
+        {
             let mut input = std::mem::take(&mut link.peer.input);
             let taken = self.take_messages(&mut link, role, &input, conditions);
             input.advance(taken);
@@ -58,7 +63,10 @@ impl Session {
         conditions: &Conditions<'_>,
     ) -> usize {
         let mut taken = 0;
-        while !self.client.is_full() && !self.has_ended && link.last_words.is_none() && link.peer.rest.0 == 0
+        while !self.client.is_full()
+            && !self.request.has_ended()
+            && link.last_words.is_none()
+            && link.peer.rest.0 == 0
         {
             let first = Message::first(&input[taken..], PIECE);
             let Ok(Some(message)) = first else {
@@ -66,43 +74,44 @@ impl Session {
                 link.peer.is_starved = true;
                 break;
             };
-            let field = |kind| frame::field(message.content(), kind);
-            if message.kind() == b'S' {
+
+            if Response::of(message) == Response::Setting {
                 link.backend.greeting.report(message.content());
             }
-            let is_passed = match message.kind() {
-                b'S' if link.is_untold && !self.is_untracked => false,
+            let is_passed = match Response::of(message) {
+                Response::Setting if link.is_untold && !self.is_untracked => false,
                 _ if is_fatal(message) => {
                     link.last_words = Some(message.content().to_vec());
                     false
                 }
                 // The farewell of a server that crashes or stops at once.
-                b'N' if matches!(field(b'C'), b"57P01" | b"57P02") => false,
+                Response::Notice if matches!(sqlstate(message.content()), b"57P01" | b"57P02") => false,
                 // Notifications wait for the end of the replica's answer.
                 kind if role == Role::Primary
                     && self.is_at_replica()
-                    && (link.own.is_empty() || matches!(kind, b'A' | b'S')) =>
+                    && (!link.exchange.owes_proxy()
+                        || matches!(kind, Response::Notification | Response::Setting)) =>
                 {
                     break;
                 }
                 // A client knows its own notifications by the ID that it has got at its login.
-                b'A' if role == Role::Primary
-                    && self.lending.is_some()
-                    && message.missing() == 0
-                    && let Some(rest) = message
-                        .content()
-                        .strip_prefix(&link.backend.greeting.process().to_be_bytes()) =>
+                Response::Notification
+                    if role == Role::Primary
+                        && self.lending.is_some()
+                        && message.missing() == 0
+                        && let Some(rest) = message
+                            .content()
+                            .strip_prefix(&link.backend.greeting.process().to_be_bytes()) =>
                 {
-                    frame::write(
+                    Response::Notification.write(
                         &mut self.client.output,
-                        b'A',
                         &[&self.state.told.process().to_be_bytes(), rest],
                     );
                     self.unanswered.give_up();
                     false
                 }
-                b'A' => role == Role::Primary,
-                _ if !link.own.is_empty() => self.own_answer(link, role, message),
+                Response::Notification => role == Role::Primary,
+                _ if link.exchange.owes_proxy() => self.own_answer(link, role, message),
                 _ if self.is_untracked && role == Role::Primary => true,
                 _ => {
                     self.track(link, role, message, conditions)
@@ -127,77 +136,45 @@ impl Session {
         message: Message<'_>,
         conditions: &Conditions<'_>,
     ) -> bool {
-        if let Some(Owed::Query(traits)) = link.owed.front_mut()
-            && let Some(traits) = traits.take()
-        {
+        if let Some(traits) = link.exchange.begin_query() {
             self.forget(b"");
             self.run(link, role, &traits, conditions);
         }
         if role == Role::Primary {
             self.follow_primary(link, message);
         }
-        match (message.kind(), link.owed.front()) {
-            (b'1' | b'3', Some(Owed::Repair)) => {
-                link.answered();
-                return false;
-            }
-            (kind @ (b'1' | b'3'), Some(Owed::Supply(name))) => {
-                link.backend.prepared.remove(name);
-                link.backend
-                    .prepared
-                    .extend((kind == b'1').then(|| (name.clone(), Prepared::default())));
-                link.answered();
-                return false;
-            }
-            (kind @ (b't' | b'T' | b'n'), Some(Owed::Check(statement))) => {
-                if !statement.fits(message) {
-                    statement.has_changed.set(true);
-                    link.outdated = Some(statement.name.clone());
-                    self.repeat_on_primary();
+        let response = Response::of(message);
+        if response == Response::Error && self.ends_as_mistaken(message) {
+            return false;
+        }
+        match link.exchange.take(response) {
+            Event::Passed => return true,
+            Event::Setting => return role == Role::Primary,
+            Event::Parsed(statement) => {
+                self.forget(&statement.name);
+                link.list(&statement);
+                self.statements.insert(statement);
+                if let Some(lending) = &mut self.lending {
+                    lending.has_prepared = true;
                 }
-                if kind != b't'
-                    && let (Some(Owed::Check(statement)), None) = (link.answered(), &link.outdated)
-                {
-                    link.list(&statement);
-                }
-                return false;
+                return true;
             }
-            // The client has got those when it prepared the statement.
-            (b'N', Some(Owed::Supply(_))) => return false,
-            (b'Z', Some(Owed::Split)) => {
-                link.answered();
-                // The server would have skipped the rest.
-                if std::mem::take(&mut link.has_split_failed) {
-                    self.skip_unit();
-                }
-                return false;
-            }
-            (b'1', Some(Owed::Parse(_))) => {
-                if let Some(Owed::Parse(statement)) = link.answered() {
-                    self.forget(&statement.name);
-                    link.list(&statement);
-                    self.statements.insert(statement);
-                    if let Some(lending) = &mut self.lending {
-                        lending.has_prepared = true;
-                    }
-                }
-            }
-            (b'2', Some(Owed::Bind(name, is_unnamed))) => {
-                let (statement, is_unnamed) = (self.statements.get(name).cloned(), *is_unnamed);
+            Event::Bound(name, is_unnamed) => {
+                let statement = self.statements.get(&name).cloned();
                 match &statement {
                     Some(statement) => {
-                        self.run(link, role, &statement.traits(conditions.catalog), conditions);
+                        self.run(link, role, &statement.traits(conditions.catalog), conditions)
                     }
                     None => self.run(link, role, &Traits::write(HIDDEN), conditions),
                 }
                 if is_unnamed {
                     link.bound = statement.filter(|statement| !statement.name.is_empty());
                 }
-                link.answered();
+                return true;
             }
-            (kind @ (b't' | b'T' | b'n'), Some(Owed::Describe(subject))) => {
+            Event::Described(subject) => {
                 let described = match subject {
-                    Subject::Statement(name) => self.statements.get(name),
+                    Subject::Statement(name) => self.statements.get(&name),
                     Subject::UnnamedPortal => link.bound.as_ref(),
                     Subject::Other => None,
                 };
@@ -207,40 +184,39 @@ impl Session {
                         known.described(statement);
                     }
                 }
-                if kind != b't' {
-                    link.answered();
+                return true;
+            }
+            Event::Closed(name) => {
+                link.backend.prepared.remove(&name);
+                self.forget(&name);
+                return true;
+            }
+            Event::UnnamedFailed => {
+                self.forget(b"");
+                return true;
+            }
+            Event::Unexpected => return self.lose_track(link, role),
+            Event::Hidden => {}
+            Event::Supplied(name) => _ = link.backend.prepared.insert(name, Prepared::default()),
+            Event::Withdrawn(name) => _ = link.backend.prepared.remove(&name),
+            Event::Checked(statement) => {
+                if !statement.fits(message) {
+                    statement.has_changed.set(true);
+                    link.outdated = Some(statement.name.clone());
+                    self.repeat_on_primary();
+                }
+                if response != Response::Parameters && link.outdated.is_none() {
+                    link.list(&statement);
                 }
             }
-            (b'3', Some(Owed::Close(_))) => {
-                if let Some(Owed::Close(Subject::Statement(name))) = link.answered() {
-                    link.backend.prepared.remove(&name);
-                    self.forget(&name);
-                }
-            }
-            (b'C' | b'I' | b's', Some(Owed::Execute)) | (b'Z', Some(Owed::Sync | Owed::Query(_))) => {
-                drop(link.answered());
-            }
-            (b'E', Some(Owed::Outdated)) => {
-                link.fail();
+            // The server would have skipped the rest of the request.
+            Event::SplitFailed => self.skip_unit(),
+            Event::Outdated => {
                 Report::write_outdated(&mut self.client.output);
                 self.unanswered.give_up();
-                return false;
             }
-            (b'E', _) if self.ends_as_mistaken(message) => return false,
-            (b'E', first) => {
-                if matches!(first, Some(Owed::Parse(failed)) if failed.name.is_empty()) {
-                    self.forget(b"");
-                }
-                link.fail();
-            }
-            (b'G', Some(_)) => link.begin_copy(),
-            (b'S', _) => return role == Role::Primary,
-            (b'1' | b'2' | b'3' | b'Z' | b'W', _) | (b'C' | b'T', None) => {
-                return self.lose_track(link, role);
-            }
-            _ => {}
         }
-        true
+        false
     }
 
     /// Takes note that the server which answers has dropped a statement.
@@ -253,7 +229,6 @@ impl Session {
 
     /// Reacts to an answer that nothing has asked for. A COPY that fails before it reads a Sync causes one.
     fn lose_track(&mut self, link: &mut Link, role: Role) -> bool {
-        link.owed.clear();
         match role {
             Role::Primary => self.stop_tracking(),
             Role::Replica => link.last_words = Some(Vec::new()),
@@ -286,7 +261,7 @@ impl Session {
             let backend = &mut link.backend;
             // A name that the catalog lacks may be a function that has just been made.
             let is_behind = conditions.is_behind(traits);
-            backend.is_in_doubt |= match traits.has(DEFINES) {
+            let mut is_in_doubt = match traits.has(DEFINES) {
                 true => traits.has(UNKNOWN) && traits.statements > 1,
                 false => is_behind || (traits.has(UNKNOWN) && self.transaction.effects & DEFINES != 0),
             };
@@ -300,8 +275,11 @@ impl Session {
                 self.news.unknown = Some(traits.unknown);
             }
             // A temporary table fixes `temp_buffers` for good.
-            backend.is_in_doubt |= traits.has(HIDES)
+            is_in_doubt |= traits.has(HIDES)
                 || (traits.effects & (PARTS | DEFINES) == TEMPORARY && !traits.has_temporary_code);
+            if is_in_doubt {
+                backend.require(Cleanup::Close);
+            }
             if traits.has(SETS | SETS_ANY | SETS_LOCALLY | UNKNOWN)
                 || (traits.has(releases(SETS)) && self.state.is_altered)
             {
@@ -313,7 +291,10 @@ impl Session {
         }
         // `select set_config` is a `SET`.
         if traits.kind == Kind::Read && (traits.has(HIDES | DERIVED) || !traits.has(CHANGES_SESSION)) {
-            let why = self.declined.take().or_else(|| self.obstacle(traits, conditions));
+            let why = self
+                .request
+                .take_declined()
+                .or_else(|| self.obstacle(traits, conditions));
             self.news.reads.push(why.or(Some(Obstacle::Protocol)));
             if conditions.uses_replicas {
                 self.news.hindrance = self.hindrance(why, traits).or(self.news.hindrance.take());
@@ -349,22 +330,22 @@ impl Session {
     }
 
     fn follow_primary(&mut self, link: &mut Link, message: Message<'_>) {
-        match (message.kind(), message.content()) {
-            (b'S', _) => self.state.tell(message),
-            (b'D', _) if let Some(lending) = &mut self.lending => lending.has_rows = true,
-            (b'E', _) => {
+        match (Response::of(message), message.content()) {
+            (Response::Setting, _) => self.state.tell(message),
+            (Response::Row, _) if let Some(lending) = &mut self.lending => lending.has_rows = true,
+            (Response::Error, _) => {
                 self.state.failed();
                 if let Some(lending) = &mut self.lending {
                     lending.drawn = lending.drawn.min(Drawn::Earlier);
                 }
             }
-            (b'C', b"ROLLBACK\0") => self.state.rolled_back(),
-            (b'C', b"DEALLOCATE\0") => {
+            (Response::Completed, b"ROLLBACK\0") => self.state.rolled_back(),
+            (Response::Completed, b"DEALLOCATE\0") => {
                 if let Some(name) = self.statements.deallocated() {
                     link.backend.prepared.remove(&name);
                 }
             }
-            (b'C', tag @ (b"DEALLOCATE ALL\0" | b"DISCARD ALL\0")) => {
+            (Response::Completed, tag @ (b"DEALLOCATE ALL\0" | b"DISCARD ALL\0")) => {
                 self.statements.remove_named();
                 link.backend.prepared.clear();
                 link.backend.has_resets = false;
@@ -373,8 +354,8 @@ impl Session {
                     link.backend.context = None;
                 }
             }
-            (b'C', tag) => {
-                if self.status == b'I' || tag == b"COMMIT\0" {
+            (Response::Completed, tag) => {
+                if self.status == Status::Idle || tag == b"COMMIT\0" {
                     self.may_have_committed();
                 }
                 if let Some(lending) = &mut self.lending {
@@ -385,15 +366,17 @@ impl Session {
                     }
                 }
             }
-            (b'Z', &[status]) => {
+            (Response::Ready, _) => {
+                let status = Status::of(message);
                 if std::mem::take(&mut link.is_untold) {
                     self.tell_differences(link);
                 }
-                (self.status, self.declined) = (status, None);
-                self.is_begin_refused &= status == b'I';
-                self.state.ready(status != b'I');
+                self.status = status;
+                self.request.take_declined();
+                self.request.is_begin_refused &= status == Status::Idle;
+                self.state.ready(status != Status::Idle);
                 self.statements.leaving.clear();
-                if status == b'I' {
+                if status == Status::Idle {
                     self.may_have_committed();
                     self.transaction = Transaction::default();
                 }
@@ -427,58 +410,42 @@ impl Session {
 
     /// Handles the answer to an exchange of the proxy. True if the client gets the message all the same.
     fn own_answer(&mut self, link: &mut Link, role: Role, message: Message<'_>) -> bool {
-        match (message.kind(), link.own.front_mut()) {
-            (b'E', _) | (b'D', Some(Own::Compare)) => link.has_own_failed = true,
-            (b'D', Some(Own::Inspect(question))) => question.add(message),
-            (b'D', Some(Own::LastValue(value))) => {
-                let digits = frame::columns(message.content()).next().unwrap_or_default();
-                *value = str::from_utf8(digits).ok().and_then(|digits| digits.parse().ok());
-            }
-            // The server has read its configuration again, or a failed transaction has undone a `SET`.
-            (b'S', Some(Own::Inspect(_) | Own::LastValue(_) | Own::Other)) if role == Role::Primary => {
+        match (link.exchange.take_own(message), role) {
+            (OwnEvent::Setting, Role::Primary) => {
                 self.state.tell(message);
                 return true;
             }
-            (b't' | b'T' | b'n', Some(Own::Prepare(statement))) if !statement.fits(message) => {
-                statement.has_changed.set(true);
-                link.has_own_failed = true;
-            }
-            (b'Z', _) => self.end_own(link, role),
-            _ => {}
-        }
-        false
-    }
-
-    fn end_own(&mut self, link: &mut Link, role: Role) {
-        match (
-            link.own.pop_front(),
-            std::mem::take(&mut link.has_own_failed),
-            role,
-        ) {
-            (Some(Own::Inspect(question)), has_failed, _) => {
-                let question = Some(*question).filter(|question| !has_failed && question.is_whole());
-                link.backend.is_in_doubt |= question
+            (OwnEvent::Succeeded(Own::Inspect(question)), _) => {
+                let question = Some(*question).filter(|question| question.is_whole());
+                if question
                     .as_ref()
-                    .is_some_and(|question| question.held & TEMPORARY != 0);
+                    .is_some_and(|question| question.held & TEMPORARY != 0)
+                {
+                    link.backend.require(Cleanup::Close);
+                }
                 self.state.inspected(question, self.open_transaction());
-                if has_failed && self.status == b'T' && self.unit == Unit::Chosen {
-                    self.status = b'E';
+            }
+            (OwnEvent::Failed(Own::Inspect(_)), _) => {
+                self.state.inspected(None, self.open_transaction());
+                if self.status == Status::Open && *self.request.stage() == Stage::Chosen {
+                    self.status = Status::Failed;
                     self.refuse(&Report::NOT_INSPECTED);
                 }
             }
-            (Some(Own::LastValue(value)), false, _) => self.state.drew(value),
-            (Some(Own::Restore), true, Role::Primary) => self.end(&Report::NOT_RESTORED),
-            (Some(Own::Restore), true, Role::Replica) => link.last_words = Some(Vec::new()),
-            (Some(Own::Compare), true, _) => {
+            (OwnEvent::Succeeded(Own::LastValue(value)), _) => self.state.drew(value),
+            (OwnEvent::Failed(Own::Restore), Role::Primary) => self.end(&Report::NOT_RESTORED),
+            (OwnEvent::Failed(Own::Restore), Role::Replica) => link.last_words = Some(Vec::new()),
+            (OwnEvent::Failed(Own::Compare), _) => {
                 self.state.differs_from_new_logins = true;
                 link.last_words = Some(Vec::new());
             }
-            (Some(Own::Prepare(statement)), false, _) => link.list(&statement),
-            (Some(Own::Prepare(statement)), true, _) => {
+            (OwnEvent::Succeeded(Own::Prepare(statement)), _) => link.list(&statement),
+            (OwnEvent::Failed(Own::Prepare(statement)), _) => {
                 link.close(&statement.name);
                 self.repeat_on_primary();
             }
             _ => {}
         }
+        false
     }
 }

@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use super::greeting::Greeting;
 use super::inspection::Assignments;
 use super::peer::Peer;
+use super::residue::Cleanup;
 use super::statements::Prepared;
 use crate::sql::Name;
 
 /// The state of a connection between two sessions.
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
+
 pub struct Backend {
     /// With the formats of its login, and the values that it has reported last.
     pub(super) greeting: Greeting,
@@ -24,11 +25,9 @@ pub struct Backend {
     pub(super) absent: Vec<u8>,
     /// It has logged in without the `application_name` of any client.
     pub(super) is_anonymous: bool,
-    pub(super) is_used: bool,
+    pub(super) cleanup: Cleanup,
     /// It has the prepared statements of a handover.
     pub(super) has_resets: bool,
-    /// It may have something that no reset removes, or a cancel on its way.
-    pub(super) is_in_doubt: bool,
 }
 
 impl Backend {
@@ -45,6 +44,10 @@ impl Backend {
     /// True if another session than its last one may have it.
     #[must_use]
     pub const fn can_be_shared(&self) -> bool {
-        !self.is_in_doubt
+        !matches!(self.cleanup, Cleanup::Close)
+    }
+
+    pub(super) fn require(&mut self, cleanup: Cleanup) {
+        self.cleanup = self.cleanup.max(cleanup);
     }
 }

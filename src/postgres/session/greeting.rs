@@ -2,6 +2,7 @@
 
 use bytes::BytesMut;
 
+use super::message::Response;
 use crate::frame::{self, Message};
 use crate::sql::Name;
 
@@ -30,9 +31,9 @@ impl Greeting {
     /// Takes note of a message.
     pub fn note(&mut self, message: Message<'_>) {
         let mut content = message.content();
-        match message.kind() {
-            b'K' => self.key = content.into(),
-            b'S' => {
+        match Response::of(message) {
+            Response::Key => self.key = content.into(),
+            Response::Setting => {
                 self.report(content);
                 let (name, value) = (frame::text(&mut content), frame::text(&mut content));
                 self.is_standby |= (name, value) == (b"in_hot_standby", b"on");
@@ -78,7 +79,7 @@ impl Greeting {
                 .values()
                 .filter(|(name, value)| told.value(name) != Some(value))
             {
-                frame::write(&mut news, b'S', &[name, &[0], value, &[0]]);
+                Response::Setting.write(&mut news, &[name, &[0], value, &[0]]);
             }
         }
         news

@@ -7,10 +7,12 @@
 
 use bytes::Buf as _;
 
+use super::exchange::Owed;
 use super::inspection::{self, Assignments};
-use super::link::{Link, Owed};
+use super::link::Link;
+use super::message::{Command, Response, Target, sqlstate};
 use super::statements::Statements;
-use super::{PIECE, Session, Unit};
+use super::{PIECE, Session, Stage};
 use crate::code_check;
 use crate::frame::{self, Message};
 
@@ -69,7 +71,7 @@ impl Link {
             false => &["discard all", BEGIN, CHECK, inspection::SET, "commit"],
         };
         for (name, _) in others.iter().filter(|_| is_alike) {
-            frame::write(out, b'C', &[b"S", name, &[0]]);
+            Target::Statement(name).write(out, Command::Close);
         }
         let mut commands = 0;
         for (index, text) in texts.iter().enumerate() {
@@ -103,8 +105,9 @@ impl Link {
     pub(super) fn close_resets(&mut self) {
         self.backend.has_resets = false;
         for name in (0..RESETS.len()).map(name_of_reset) {
-            frame::write(&mut self.peer.output, b'C', &[b"S", &name]);
-            self.expect(Owed::Supply(frame::text(&mut &name[..]).into()));
+            Command::Close.write(&mut self.peer.output, &[b"S", &name]);
+            self.exchange
+                .expect(Owed::Supply(frame::text(&mut &name[..]).into()));
         }
     }
 
@@ -113,10 +116,22 @@ impl Link {
         let Some(handover) = &self.handover else {
             return false;
         };
-        if matches!(self.owed.back(), Some(Owed::Sync | Owed::Split | Owed::Query(_))) {
+        if matches!(
+            self.exchange.owed().next_back(),
+            Some(Owed::Sync | Owed::Split | Owed::Query(_))
+        ) {
             return true;
         }
-        let is_answered = matches!(message.kind(), b'P' | b'B' | b'D' | b'E' | b'C' | b'S' | b'Q');
+        let is_answered = matches!(
+            Command::of(message),
+            Command::Parse
+                | Command::Bind
+                | Command::Describe
+                | Command::Execute
+                | Command::Close
+                | Command::Sync
+                | Command::Query
+        );
         let can_follow = is_answered && handover.sent.len() + message.bytes().len() <= PIECE;
         if !can_follow {
             self.flush();
@@ -132,14 +147,13 @@ impl Link {
                     self.peer.is_starved = true;
                     break;
                 }
-                Ok(Some(message)) if message.kind() == b'E' => {
+                Ok(Some(message)) if Response::of(message) == Response::Error => {
                     (handover.has_failed, self.last_words) = (true, Some(Vec::new()));
-                    handover.has_found_new_code =
-                        frame::field(message.content(), b'C') == code_check::CHANGED;
+                    handover.has_found_new_code = sqlstate(message.content()) == code_check::CHANGED;
                 }
                 Ok(Some(message)) if message.missing() == 0 => {
-                    handover.commands -= usize::from(message.kind() == b'C');
-                    if message.kind() == b'S' {
+                    handover.commands -= usize::from(Response::of(message) == Response::Completed);
+                    if Response::of(message) == Response::Setting {
                         self.backend.greeting.report(message.content());
                     }
                     self.peer.input.advance(message.bytes().len());
@@ -164,12 +178,15 @@ impl Session {
         let Some(handover) = failed.and_then(|link| link.handover) else {
             return;
         };
-        self.is_cancelled |= handover.is_cancelled;
+        if handover.is_cancelled {
+            self.request.set_cancelled(true);
+        }
         self.news.has_defined |= handover.has_found_new_code;
         self.unanswered.give_up();
-        if !self.is_at_replica() && !self.is_refused() {
+        if !self.is_at_replica() && !self.request.is_skipping() {
             self.client.put_back(&handover.sent);
-            (self.unit, self.lexed) = (Unit::New, None);
+            self.request.enter(Stage::New);
+            self.lexed = None;
         }
     }
 }

@@ -6,6 +6,7 @@ use std::rc::Rc;
 
 use bytes::{BufMut as _, BytesMut};
 
+use super::message::Command;
 use crate::Catalog;
 use crate::effects::{CURSORS, Effects, LISTENS, LOCKS, PREPARES, SETS_ANY, TEMPORARY};
 use crate::frame::{self, Message};
@@ -261,15 +262,15 @@ pub(super) fn listen(channels: &[Name], out: &mut BytesMut) {
 
 pub(super) fn run(out: &mut BytesMut, statement: impl AsRef<[u8]>, parameters: &[&[u8]]) {
     // It is left over if it has failed.
-    frame::write(out, b'C', &[b"S", OWN]);
+    Command::Close.write(out, &[b"S", OWN]);
     parse(out, OWN, statement.as_ref());
     execute(out, OWN, parameters);
-    frame::write(out, b'C', &[b"S", OWN]);
+    Command::Close.write(out, &[b"S", OWN]);
 }
 
 /// The name ends with a zero, as for [`execute`].
 pub(super) fn parse(out: &mut BytesMut, name: &[u8], statement: &[u8]) {
-    frame::write(out, b'P', &[name, statement, &[0; 3]]);
+    Command::Parse.write(out, &[name, statement, &[0; 3]]);
 }
 
 pub(super) fn execute(out: &mut BytesMut, name: &[u8], parameters: &[&[u8]]) {
@@ -278,9 +279,8 @@ pub(super) fn execute(out: &mut BytesMut, name: &[u8], parameters: &[&[u8]]) {
         values.put_u32(value.len() as u32);
         values.put_slice(value);
     }
-    frame::write(
+    Command::Bind.write(
         out,
-        b'B',
         &[
             &[0],
             name,
@@ -289,9 +289,9 @@ pub(super) fn execute(out: &mut BytesMut, name: &[u8], parameters: &[&[u8]]) {
             &[0, 0],
         ],
     );
-    frame::write(out, b'E', &[&[0; 5]]);
+    Command::Execute.write(out, &[&[0; 5]]);
 }
 
 pub(super) fn sync(out: &mut BytesMut) {
-    frame::write(out, b'S', &[]);
+    Command::Sync.write(out, &[]);
 }

@@ -7,13 +7,15 @@ use std::time::Duration;
 use bytes::Buf as _;
 
 use super::backend::Backend;
+use super::exchange::Owed;
 use super::greeting::Greeting;
-use super::link::{Link, Owed};
+use super::link::Link;
+use super::message::{Command, Response, SYNC};
 use super::statements::Statement;
-use super::{Conditions, PIECE, Role, Session, Unit};
+use super::{Conditions, PIECE, Role, Session, Stage};
 use crate::Catalog;
 use crate::effects::{BEGINS, LOCKS, PARTS, RECALLS, WRITES};
-use crate::frame::{self, Message};
+use crate::frame::Message;
 use crate::sql::Kind;
 
 /// Time in which a client uses what it has just prepared.
@@ -137,7 +139,7 @@ impl Session {
         if self.is_untracked && role == Role::Primary {
             return Offer::Bound(Bond::Unknown);
         }
-        let is_needed = matches!(self.unit, Unit::Offered(_) | Unit::Chosen);
+        let is_needed = matches!(*self.request.stage(), Stage::Offered(_) | Stage::Chosen);
         let (link, is_used) = match role {
             Role::Primary => (&self.primary, self.is_busy() || self.client.is_inside_message()),
             Role::Replica => (&self.replica, self.is_at_replica()),
@@ -148,7 +150,7 @@ impl Session {
         else {
             return Offer::Busy;
         };
-        let is_synced = link.is_quiet() && link.handover.is_none();
+        let is_synced = link.exchange.is_quiet() && link.handover.is_none();
         match role {
             Role::Primary => self.offer_primary(is_synced, demand),
             Role::Replica if is_synced => Offer::Now,
@@ -165,8 +167,8 @@ impl Session {
             return Offer::Busy;
         };
         // Locks and temporary objects must end with their session, not at the next handover.
-        if self.has_ended {
-            return if is_synced && self.state.has_only_settings() {
+        if self.request.has_ended() {
+            return if is_synced && self.state.residue.has_only_settings() {
                 Offer::Now
             } else {
                 Offer::Busy
@@ -181,6 +183,7 @@ impl Session {
         }
         if let Some(bond) = self
             .state
+            .residue
             .lasting_bond()
             .or((!self.statements.can_be_restored()).then_some(Bond::Prepared))
         {
@@ -232,7 +235,7 @@ impl Session {
         let mut all = self
             .primary
             .iter()
-            .flat_map(|primary| &primary.owed)
+            .flat_map(|primary| primary.exchange.owed())
             .filter_map(effects);
         all.any(|effects| effects & PARTS == LOCKS)
     }
@@ -252,10 +255,12 @@ impl Session {
     ///
     /// Returns the time that it still has to wait, which is zero if it is confirmed; none for any other unit.
     pub fn defer_parse(&mut self, waited: Duration, conditions: &Conditions<'_>) -> Option<Duration> {
-        const SYNC: &[u8] = b"S\0\0\0\x04";
         let input = &self.client.input;
         let parse = Message::first(input, PIECE).ok()??;
-        if parse.kind() != b'P' || parse.missing() > 0 || input[parse.bytes().len()..] != *SYNC {
+        if Command::of(parse) != Command::Parse
+            || parse.missing() > 0
+            || input[parse.bytes().len()..] != *SYNC
+        {
             return None;
         }
         let traits = self.traits_of(parse, conditions);
@@ -283,7 +288,7 @@ impl Session {
             if let Some(parked) = &mut self.lending.as_mut()?.parked[Role::Primary as usize] {
                 parked.has_all = false;
             }
-            frame::write(&mut self.client.output, b'1', &[]);
+            Response::Parsed.write(&mut self.client.output, &[]);
             self.skip_unit();
             self.end_unit();
         }
@@ -296,7 +301,7 @@ impl Session {
         let input = &self.client.input;
         let query = match Message::first(input, PIECE) {
             Ok(Some(query))
-                if query.kind() == b'Q'
+                if Command::of(query) == Command::Query
                     && query.missing() == 0
                     && self.statements.named().next().is_some() =>
             {
@@ -314,7 +319,7 @@ impl Session {
         self.forget(name);
         self.forget(b"");
         self.client.input.advance(length);
-        frame::write(&mut self.client.output, b'C', &[b"DEALLOCATE\0"]);
+        Response::Completed.write(&mut self.client.output, &[b"DEALLOCATE\0"]);
         self.skip_unit();
         self.end_unit();
         true
@@ -327,7 +332,7 @@ impl Session {
             .iter_mut()
             .flat_map(|lending| lending.parked.iter_mut().flatten());
         for other in self.primary.iter_mut().chain(&mut self.replica).chain(parked) {
-            other.has_unnamed = false;
+            other.exchange.forget_unnamed();
         }
     }
 }

@@ -9,16 +9,20 @@
 
 mod answers;
 mod backend;
+mod client;
+mod exchange;
 mod greeting;
 mod handover;
 mod inspection;
 mod lending;
 mod link;
+mod message;
 mod peer;
 mod reads;
 mod refusal;
 mod repeat;
 mod requests;
+mod residue;
 #[cfg(test)]
 mod simulation;
 mod state;
@@ -26,18 +30,21 @@ mod statements;
 mod supply;
 
 pub use self::backend::Backend;
+use self::client::{Request, Stage};
+use self::exchange::{Own, Unsynced};
 pub use self::greeting::Greeting;
 use self::lending::Lending;
 pub use self::lending::{Bond, Demand, Offer, Recall};
-use self::link::{Link, Own, Unsynced};
+use self::link::Link;
+use self::message::{Response, Status, sqlstate};
 pub use self::peer::Peer;
-use self::reads::Read;
-use self::refusal::Refusal;
+use self::residue::Cleanup;
+
 use self::repeat::Unanswered;
 use self::state::SessionState;
 use self::statements::Statements;
-use crate::effects::{BEGINS, DERIVED, DIFFERS, Effects, LISTENS, NEEDS_PRIMARY, RECALLS, UNKNOWN};
-use crate::frame;
+use crate::effects::{BEGINS, DERIVED, DIFFERS, Effects, LISTENS, NEEDS_PRIMARY, RECALLS, UNKNOWN, WRITES};
+
 use crate::sql::{Kind, Traits};
 use crate::{Catalog, Obstacle, Report};
 
@@ -179,27 +186,6 @@ pub enum Hindrance {
     IdleTimeout,
 }
 
-/// State of the unit at the beginning of the client's input.
-#[derive(Default, PartialEq, Eq)]
-enum Unit {
-    #[default]
-    New,
-    ForPrimary,
-    /// For the primary, with leave.
-    Admitted,
-    Offered(Read),
-    /// The replica may have it, once the primary has answered what came before, and told the settings.
-    Chosen,
-    /// The replica is brought into the state for a read of so many bytes.
-    Preparing(usize),
-    /// The replica has it. It stays in the input for as long as it can be repeated.
-    Tentative(usize),
-    /// The client gets the replica's answer; true after an error.
-    Answering(bool),
-    /// The client has got an error for it. True once it has shown the extended protocol, in which only a Sync ends it.
-    Refused(bool),
-}
-
 /// What the open transaction has done.
 #[derive(Default)]
 struct Transaction {
@@ -218,13 +204,9 @@ pub struct Session {
     lending: Option<Box<Lending>>,
     state: SessionState,
     statements: Statements,
-    /// Of the last `ReadyForQuery`: `I` idle, `T` in a transaction, `E` in a failed one.
-    status: u8,
+    status: Status,
     transaction: Transaction,
-    unit: Unit,
-    refusal: Option<Box<Refusal>>,
-    /// Its last `BEGIN` has reached no server.
-    is_begin_refused: bool,
+    request: Request,
     /// Of the unit's text, if that has been read already.
     lexed: Option<Traits>,
     /// Effects of the statement that waits, while transactions are held.
@@ -235,16 +217,10 @@ pub struct Session {
     lacks_last_value: bool,
     /// Its login has named `synchronous_commit`.
     starts_asynchronous: bool,
-    /// Why the shell or a replica has left the unit to the primary.
-    declined: Option<Obstacle>,
-    /// What ties the session to its server for good.
-    pinned: Option<&'static str>,
     /// Answers cannot be matched with messages, so both are only passed on.
     is_untracked: bool,
-    is_cancelled: bool,
     /// A replica has answered since the primary last did.
     is_primary_spared: bool,
-    has_ended: bool,
     failure: Option<Report>,
     news: News,
 }
@@ -261,23 +237,17 @@ impl Session {
             replica: None,
             state,
             statements: Statements::default(),
-            status: b'I',
+            status: Status::Idle,
             transaction: Transaction::default(),
-            unit: Unit::New,
-            refusal: None,
-            is_begin_refused: false,
+            request: Request::default(),
             lexed: None,
             next: 0,
             unanswered: Unanswered::default(),
             prepares_to_move: false,
             lacks_last_value: false,
             starts_asynchronous: false,
-            declined: None,
-            pinned: None,
             is_untracked: false,
-            is_cancelled: false,
             is_primary_spared: false,
-            has_ended: false,
             failure: None,
             news: News::default(),
         }
@@ -285,7 +255,7 @@ impl Session {
 
     /// Keeps the session at its server, without which it would lose `what`.
     pub const fn pin(&mut self, what: &'static str) {
-        self.pinned = Some(what);
+        self.state.residue.pin(what);
     }
 
     /// Takes note that the options of its login may have turned `synchronous_commit` off.
@@ -308,7 +278,7 @@ impl Session {
         self.is_untracked = true;
         self.pin("its place in the stream");
         if let Some(primary) = &mut self.primary {
-            primary.owed.clear();
+            primary.exchange.stop_tracking();
         }
     }
 
@@ -331,10 +301,36 @@ impl Session {
 
     /// Takes all that can be passed on.
     pub fn advance(&mut self, conditions: &Conditions<'_>) -> Step {
+        let step = self.step(conditions);
+        if cfg!(debug_assertions) && !self.request.has_ended() {
+            self.assert_invariants();
+        }
+        step
+    }
+
+    fn assert_invariants(&self) {
+        assert!(
+            !self.unanswered.is_repeatable() || self.transaction.effects & WRITES == 0,
+            "something that may have written could be sent again"
+        );
+        assert!(
+            match *self.request.stage() {
+                Stage::Tentative(length) => self.client.input.len() >= length,
+                _ => self.client.withheld == 0,
+            },
+            "a response is withheld exactly while its read can be repeated"
+        );
+        assert!(
+            self.primary.is_some() || (!self.has_transaction() && self.bond_in_pause().is_none()),
+            "the session goes on without something that its connection had"
+        );
+    }
+
+    fn step(&mut self, conditions: &Conditions<'_>) -> Step {
         self.state
             .follow(conditions.catalog, conditions.is_catalog_current);
         if conditions.has_caught_up {
-            self.state.catch_up();
+            self.state.residue.catch_up();
         }
         self.take_answers(Role::Replica, conditions);
         if self.replica.as_ref().is_some_and(|replica| replica.is_gone()) {
@@ -345,21 +341,15 @@ impl Session {
         if let Some(primary) = self
             .primary
             .as_ref()
-            .filter(|primary| primary.is_gone() && !self.has_ended)
+            .filter(|primary| primary.is_gone() && !self.request.has_ended())
         {
-            return Step::Lost(
-                match primary
-                    .last_words
-                    .as_deref()
-                    .map(|error| frame::field(error, b'C'))
-                {
-                    None | Some(b"57P02") => Loss::Server,
-                    Some(b"57P01") => Loss::Either,
-                    // `idle_session_timeout`, although the client was reading.
-                    Some(b"57P05") if self.is_primary_spared || self.is_at_replica() => Loss::Server,
-                    Some(_) => Loss::Session,
-                },
-            );
+            return Step::Lost(match primary.last_words.as_deref().map(sqlstate) {
+                None | Some(b"57P02") => Loss::Server,
+                Some(b"57P01") => Loss::Either,
+                // `idle_session_timeout`, although the client was reading.
+                Some(b"57P05") if self.is_primary_spared || self.is_at_replica() => Loss::Server,
+                Some(_) => Loss::Session,
+            });
         }
         // The answer that has just come may be that to DDL.
         let is_outdated = self.news.has_defined || self.news.unknown.is_some();
@@ -371,12 +361,14 @@ impl Session {
             is_catalog_kept: conditions.is_catalog_kept && !is_outdated,
             ..*conditions
         });
-        if self.has_ended
+        if self.request.has_ended()
             || (step == Step::Wait
                 && self.client.is_closed
                 && (self.client.is_starved || self.is_at_replica()))
         {
-            self.has_ended |= self.lending.is_some();
+            if self.lending.is_some() {
+                self.request.end_session();
+            }
             return Step::End;
         }
         step
@@ -393,8 +385,9 @@ impl Session {
         let is_working = self
             .primary
             .as_ref()
-            .is_some_and(|primary| primary.is_working() || !primary.own.is_empty());
-        !self.is_untracked && (self.status != b'I' || is_working || self.unit == Unit::Admitted)
+            .is_some_and(|primary| primary.exchange.is_working() || primary.exchange.owes_proxy());
+        !self.is_untracked
+            && (self.status != Status::Idle || is_working || *self.request.stage() == Stage::Admitted)
     }
 
     /// True if bytes wait to be passed on, which room in an output may allow.
@@ -411,10 +404,7 @@ impl Session {
     /// True while the replica has a read.
     #[must_use]
     pub const fn is_at_replica(&self) -> bool {
-        matches!(
-            self.unit,
-            Unit::Preparing(_) | Unit::Tentative(_) | Unit::Answering(_)
-        )
+        self.request.is_at_replica()
     }
 
     /// True if the client waits for nothing, and has no transaction.
@@ -422,7 +412,7 @@ impl Session {
     pub fn is_idle(&self) -> bool {
         !self.is_untracked
             && !self.is_busy()
-            && self.unit == Unit::New
+            && *self.request.stage() == Stage::New
             && self.client.input.is_empty()
             && self.client.output.is_empty()
     }
@@ -448,7 +438,7 @@ impl Session {
     /// True between `BEGIN` and its end.
     #[must_use]
     pub const fn has_transaction(&self) -> bool {
-        self.status != b'I'
+        !matches!(self.status, Status::Idle)
     }
 
     /// True while the primary has a statement of the client.
@@ -458,7 +448,7 @@ impl Session {
             || self
                 .primary
                 .as_ref()
-                .is_some_and(|primary| !primary.owed.is_empty())
+                .is_some_and(|primary| primary.exchange.owes_client())
     }
 
     /// True if the statement that is held is a `BEGIN`.
@@ -474,7 +464,7 @@ impl Session {
     }
 
     fn bond_but_for(&self, keeps: Effects) -> Option<&'static str> {
-        self.pinned.or(self.state.bond(keeps)).or(self
+        self.state.residue.loss(keeps).or(self
             .statements
             .is_incomplete
             .then_some("more prepared statements than the proxy keeps"))
@@ -486,7 +476,7 @@ impl Session {
             || self
                 .primary
                 .as_ref()
-                .is_some_and(|primary| !primary.owed.is_empty())
+                .is_some_and(|primary| primary.exchange.owes_client())
         {
             return;
         }
@@ -494,8 +484,7 @@ impl Session {
         self.unanswered.shrink();
         for link in self.primary.iter_mut().chain(&mut self.replica) {
             link.peer.shrink();
-            link.owed.shrink_to(8);
-            link.own.shrink_to(4);
+            link.exchange.shrink();
         }
     }
 
@@ -505,19 +494,21 @@ impl Session {
     }
 
     fn move_to(&mut self, role: Role, backend: Backend) {
-        let (is_new, is_pooled) = (!backend.is_used, self.lending.is_some());
+        let (is_new, is_pooled) = (backend.cleanup == Cleanup::Nothing, self.lending.is_some());
         let mut link = Link::new(backend);
         link.is_later = true;
         link.code_check.clone_from(&self.state.code_check);
         // A replica that lags has older code than the catalog, so even its first session needs the check of a handover.
-        link.backend.is_used |= is_pooled && role == Role::Replica;
+        if is_pooled && role == Role::Replica {
+            link.backend.require(Cleanup::Reset);
+        }
         if role == Role::Primary {
             link.is_untold = is_pooled;
             self.statements.forget_unkept();
             link.restore(&self.state, &self.statements, is_pooled);
             if self.listens() {
                 inspection::listen(&self.state.channels, &mut link.peer.output);
-                link.begin_own(Own::Restore);
+                link.exchange.begin_own(Own::Restore);
             }
             self.state.moved(is_new);
             (self.lacks_last_value, self.is_primary_spared) = (self.state.last_value.is_some(), false);
@@ -527,35 +518,39 @@ impl Session {
 
     /// Lets the next unit go to the primary.
     pub fn use_primary(&mut self) {
-        if self.lending.is_none() || !matches!(self.unit, Unit::Offered(_)) {
-            self.unit = Unit::Admitted;
+        if self.lending.is_none() || !matches!(*self.request.stage(), Stage::Offered(_)) {
+            self.request.enter(Stage::Admitted);
         }
     }
 
     fn fail_transaction(&mut self) {
-        if let (b'T', Some(primary)) = (self.status, &mut self.primary) {
+        if let (Status::Open, Some(primary)) = (self.status, &mut self.primary) {
             primary.fail_transaction();
-            self.status = b'E';
+            self.status = Status::Failed;
         }
     }
 
     /// Sends a warning before the next answer.
     pub fn warn(&mut self, report: &Report) {
-        report.write(&mut self.client.output, b'N', b"WARNING");
+        report.write_warning(&mut self.client.output);
     }
 
     /// Cancels a statement that waits here. For one that runs, it returns the server and the key for that.
     pub fn cancel(&mut self) -> Option<(Role, Vec<u8>)> {
         // The rest of a unit that the primary has begun cannot be refused here.
-        let is_begun = self.primary.as_ref().is_some_and(|primary| primary.is_working());
-        let is_at_primary = (self.is_untracked || is_begun) && self.unit != Unit::Chosen;
+        let is_begun = self
+            .primary
+            .as_ref()
+            .is_some_and(|primary| primary.exchange.is_working());
+        let is_at_primary = (self.is_untracked || is_begun) && *self.request.stage() != Stage::Chosen;
         self.unanswered.give_up();
-        self.is_cancelled = !is_at_primary && !self.client.input.is_empty();
+        self.request
+            .set_cancelled(!is_at_primary && !self.client.input.is_empty());
         let role = is_at_primary
             .then_some(Role::Primary)
             .or(self.is_at_replica().then_some(Role::Replica))?;
         let link = self.link(role).as_mut()?;
-        link.backend.is_in_doubt = true;
+        link.backend.require(Cleanup::Close);
         if let Some(handover) = &mut link.handover {
             handover.is_cancelled = true;
         }
@@ -576,34 +571,43 @@ impl Session {
         let Some(primary) = &mut self.primary else {
             return true;
         };
-        let repeated = self.unanswered.take().filter(|_| primary.is_working());
+        let repeated = self.unanswered.take().filter(|_| primary.exchange.is_working());
         if let Some(bytes) = &repeated {
-            primary.forget_work();
+            primary.exchange.forget_work();
             self.client.put_back(bytes);
-            (self.unit, self.lexed) = (Unit::New, None);
+            self.request.enter(Stage::New);
+            self.lexed = None;
         }
-        if self.unit == Unit::Admitted && primary.is_being_supplied() && primary.unsynced < Unsynced::Begin {
-            primary.forget_work();
+        if *self.request.stage() == Stage::Admitted
+            && primary.exchange.is_being_supplied()
+            && primary.exchange.unsynced() < Unsynced::Begin
+        {
+            primary.exchange.forget_work();
         }
         if let Some(error) = primary.last_words.take().filter(|_| loss == Loss::Session) {
             self.end_with(&error);
-        } else if primary.is_working() || primary.peer.is_inside_message() || self.client.is_inside_message()
+        } else if primary.exchange.is_working()
+            || primary.peer.is_inside_message()
+            || self.client.is_inside_message()
         {
             self.end(&Report::UNKNOWN_OUTCOME);
-        } else if self.status != b'I' {
+        } else if self.status != Status::Idle {
             self.end(&Report::ROLLED_BACK);
         } else if let Some(what) = self.bond_but_for(keeps) {
             self.end(&Report::lost(what));
-        } else if self.unit == Unit::Admitted {
-            self.unit = Unit::ForPrimary;
+        } else if *self.request.stage() == Stage::Admitted {
+            self.request.enter(Stage::ForPrimary);
         }
         self.primary = None;
-        !self.has_ended
+        !self.request.has_ended()
     }
 
     /// Ends the session with an error of the proxy. A client whose statement is under way is told that instead.
     pub fn end(&mut self, report: &Report) {
-        let is_running = self.primary.as_ref().is_some_and(|primary| primary.is_working());
+        let is_running = self
+            .primary
+            .as_ref()
+            .is_some_and(|primary| primary.exchange.is_working());
         let report = if is_running {
             report.with_unknown_outcome()
         } else {
@@ -618,15 +622,16 @@ impl Session {
     /// Ends the session with the content of a server's `ErrorResponse`.
     pub fn end_with(&mut self, error: &[u8]) {
         if self.begin_to_end() {
-            frame::write(&mut self.client.output, b'E', &[error]);
+            Response::Error.write(&mut self.client.output, &[error]);
         }
     }
 
     /// True if the client can be given a last message.
     fn begin_to_end(&mut self) -> bool {
         self.take_back();
-        !std::mem::replace(&mut self.has_ended, true)
-            && !(self.primary.iter().chain(&self.replica)).any(|link| link.peer.is_inside_message())
+        let is_first = !self.request.has_ended();
+        self.request.end_session();
+        is_first && !(self.primary.iter().chain(&self.replica)).any(|link| link.peer.is_inside_message())
     }
 
     /// The error with which the proxy has ended the session.

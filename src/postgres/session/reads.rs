@@ -5,10 +5,11 @@
 
 use bytes::Buf as _;
 
-use super::link::Unsynced;
+use super::exchange::Unsynced;
+use super::message::{Command, Response, Status, Target, sqlstate};
 use super::state::Readiness;
 use super::statements;
-use super::{Conditions, PIECE, Role, Session, Step, Unit};
+use super::{Conditions, PIECE, Role, Session, Stage, Step};
 use crate::effects::{Effects, TIMED, WANTS_REPLICA};
 use crate::frame::{self, Message};
 use crate::sql::{Kind, Name, Traits};
@@ -26,7 +27,7 @@ pub(super) struct Read {
 impl Session {
     /// Effects of the open transaction, if there is one.
     pub(super) fn open_transaction(&self) -> Option<Effects> {
-        (self.status != b'I').then_some(self.transaction.effects)
+        (self.status != Status::Idle).then_some(self.transaction.effects)
     }
 
     /// Why the session or the text keeps a read from replicas.
@@ -34,17 +35,19 @@ impl Session {
         if !conditions.uses_replicas {
             return Some(Obstacle::Consistency);
         }
-        let (is_open, found) = (self.status != b'I', self.state.found());
+        let (is_open, found) = (self.status != Status::Idle, self.state.found());
         Some(
             match self.state.readiness(traits.effects, self.open_transaction()) {
                 _ if traits.needs_primary() => Obstacle::Statement,
                 _ if is_open
-                    && (self.status == b'E' || self.transaction.needs_primary || traits.has(TIMED)) =>
+                    && (self.status == Status::Failed
+                        || self.transaction.needs_primary
+                        || traits.has(TIMED)) =>
                 {
                     Obstacle::Transaction
                 }
                 _ if !conditions.knows(traits) => Obstacle::Catalog,
-                _ if self.pinned.is_some() => Obstacle::Session,
+                _ if self.state.residue.is_pinned_for_good() => Obstacle::Session,
                 Readiness::No => Obstacle::Session,
                 Readiness::Ready if is_open && (found.keeps_snapshot || found.is_impatient) => {
                     Obstacle::Transaction
@@ -58,15 +61,16 @@ impl Session {
 
     /// Decides about the unit with which the input begins. It stays new while it may become a read: no server answers before a
     /// Sync or a Flush.
-    pub(super) fn plan(&mut self, input: &[u8], conditions: &Conditions<'_>) -> Unit {
+    pub(super) fn plan(&mut self, input: &[u8], conditions: &Conditions<'_>) -> Stage {
         let mut read = Read::default();
         let (mut portal, mut has_parsed, mut has_executed, mut is_flushed) = (None, false, false, false);
-        let is_synced = (self.primary.as_ref()).is_none_or(|primary| primary.unsynced == Unsynced::Nothing);
+        let is_synced =
+            (self.primary.as_ref()).is_none_or(|primary| primary.exchange.unsynced() == Unsynced::Nothing);
         loop {
             let message = match Message::first(&input[read.length..], PIECE) {
-                Ok(None) if !is_flushed => return Unit::New,
+                Ok(None) if !is_flushed => return Stage::New,
                 Ok(Some(message)) if read.length + message.bytes().len() <= PIECE => message,
-                _ => return Unit::ForPrimary,
+                _ => return Stage::ForPrimary,
             };
             let (is_first, mut content) = (read.length == 0, message.content());
             read.length += message.bytes().len();
@@ -74,15 +78,17 @@ impl Session {
                 read.effects |= traits.effects;
                 traits.kind == Kind::Read && session.obstacle(traits, conditions).is_none()
             };
-            let fits = match (message.kind(), content) {
-                (kind @ b'Q', _) | (kind @ b'P', [0, ..]) if is_first && (is_synced || kind == b'P') => {
+            let fits = match (Command::of(message), content) {
+                (kind @ Command::Query, _) | (kind @ Command::Parse, [0, ..])
+                    if is_first && (is_synced || kind == Command::Parse) =>
+                {
                     let traits = self.lex(message, conditions);
                     let fits = takes(self, &traits);
                     (self.lexed, has_parsed) = (Some(traits), true);
                     fits
                 }
-                (b'P', [0, ..]) if has_parsed => takes(self, &self.traits_of(message, conditions)),
-                (b'B', _) => {
+                (Command::Parse, [0, ..]) if has_parsed => takes(self, &self.traits_of(message, conditions)),
+                (Command::Bind, _) => {
                     let (bound, name) = (frame::text(&mut content), statements::name(&mut content));
                     let is_prepared = (has_parsed && name.is_empty())
                         || ((portal.is_none() || name == read.name)
@@ -98,24 +104,27 @@ impl Session {
                     }
                     portal = Some(bound);
                     // In a transaction a portal outlasts the unit.
-                    is_prepared && (bound.is_empty() || self.status == b'I')
+                    is_prepared && (bound.is_empty() || self.status == Status::Idle)
                 }
-                (b'D', b"S\0") => has_parsed,
-                (b'D' | b'C', [b'P', name @ .., 0]) => portal == Some(name),
-                (b'E', _) => {
+                (Command::Describe, _) if Target::of(message) == Some(Target::Statement(b"")) => has_parsed,
+                (Command::Describe | Command::Close, _) => {
+                    portal.is_some_and(|portal| Target::of(message) == Some(Target::Portal(portal)))
+                }
+                (Command::Execute, _) => {
                     has_executed = true;
-                    portal == Some(frame::text(&mut content)) && (self.status == b'I' || content == [0; 4])
+                    portal == Some(frame::text(&mut content))
+                        && (self.status == Status::Idle || content == [0; 4])
                 }
-                (b'H', []) => {
+                (Command::Flush, []) => {
                     is_flushed = true;
                     !is_first
                 }
-                (b'S', []) => has_executed,
+                (Command::Sync, []) => has_executed,
                 _ => false,
             };
-            match message.kind() {
-                _ if !fits => return Unit::ForPrimary,
-                b'Q' | b'S' => return Unit::Offered(read),
+            match Command::of(message) {
+                _ if !fits => return Stage::ForPrimary,
+                Command::Query | Command::Sync => return Stage::Offered(read),
                 _ => {}
             }
         }
@@ -133,42 +142,42 @@ impl Session {
 
     /// Leaves the read to the primary.
     pub fn decline(&mut self, why: Obstacle) {
-        (self.unit, self.declined) = (Unit::ForPrimary, Some(why));
+        self.request.decline(why);
     }
 
     /// Lets the read go to the replica.
     pub fn use_replica(&mut self) {
-        let (Unit::Offered(read), Some(_)) = (&self.unit, &self.replica) else {
+        let (Stage::Offered(read), Some(_)) = (self.request.stage(), &self.replica) else {
             return self.decline(Obstacle::NoReplica);
         };
         let read = read.clone();
         if let Some(primary) = &mut self.primary
-            && primary.unsynced != Unsynced::Nothing
+            && primary.exchange.unsynced() != Unsynced::Nothing
         {
             primary.split();
-            self.unit = Unit::Chosen;
+            self.request.enter(Stage::Chosen);
         } else if self.state.readiness(read.effects, self.open_transaction()) == Readiness::Ready {
             self.prepare_replica(&read);
         } else {
-            self.unit = Unit::Chosen;
+            self.request.enter(Stage::Chosen);
         }
     }
 
     /// Goes on with a read that has waited for the primary, whose answers may have changed everything.
     pub(super) fn check_chosen_read(&mut self, conditions: &Conditions<'_>) {
         let is_asked = (self.primary.as_ref())
-            .is_some_and(|primary| !primary.owed.is_empty() || !primary.own.is_empty());
-        if self.unit != Unit::Chosen || is_asked {
+            .is_some_and(|primary| primary.exchange.owes_client() || primary.exchange.owes_proxy());
+        if *self.request.stage() != Stage::Chosen || is_asked {
             return;
         }
-        if self.is_cancelled {
+        if self.request.is_cancelled() {
             return self.refuse(&Report::CANCELLED);
         }
         let input = std::mem::take(&mut self.client.input);
         let planned = self.plan(&input, conditions);
         self.client.input = input;
-        let Unit::Offered(read) = planned else {
-            self.unit = Unit::ForPrimary;
+        let Stage::Offered(read) = planned else {
+            self.request.enter(Stage::ForPrimary);
             return;
         };
         match self.state.readiness(read.effects, self.open_transaction()) {
@@ -200,20 +209,20 @@ impl Session {
             }
             replica.prepare(statement);
         }
-        self.unit = Unit::Preparing(read.length);
+        self.request.enter(Stage::Preparing(read.length));
     }
 
     /// Sends the read once the replica is ready for it.
     pub(super) fn send_prepared_read(&mut self, conditions: &Conditions<'_>) {
-        let Unit::Preparing(length) = self.unit else {
+        let Stage::Preparing(length) = *self.request.stage() else {
             return;
         };
-        if self.is_cancelled {
+        if self.request.is_cancelled() {
             return self.refuse(&Report::CANCELLED);
         }
         let Some(mut replica) = self
             .replica
-            .take_if(|replica| replica.own.is_empty() && replica.owed.is_empty())
+            .take_if(|replica| !replica.exchange.owes_proxy() && !replica.exchange.owes_client())
         else {
             return;
         };
@@ -224,36 +233,42 @@ impl Session {
             rest = &rest[message.bytes().len()..];
         }
         self.client.input = input;
-        (self.replica, self.unit, self.is_primary_spared) = (Some(replica), Unit::Tentative(length), true);
+        (self.replica, self.is_primary_spared) = (Some(replica), true);
+        self.request.enter(Stage::Tentative(length));
     }
 
     /// Handles a part of the replica's answer. True if the client gets it.
     pub(super) fn pass_from_replica(&mut self, message: Message<'_>) -> bool {
-        let kind = message.kind();
-        if let Unit::Tentative(length) = self.unit {
+        let kind = Response::of(message);
+        if let Stage::Tentative(length) = *self.request.stage() {
             // Only a cancel or a timeout would mean the same on the primary.
-            if kind == b'E' && frame::field(message.content(), b'C') != b"57014" {
+            if kind == Response::Error && sqlstate(message.content()) != b"57014" {
                 self.repeat_on_primary();
-            } else if matches!(kind, b'E' | b'Z') || self.client.withheld + message.bytes().len() > PIECE {
+            } else if matches!(kind, Response::Error | Response::Ready)
+                || self.client.withheld + message.bytes().len() > PIECE
+            {
                 self.client.input.advance(length);
-                (self.client.withheld, self.unit) = (0, Unit::Answering(false));
+                self.client.withheld = 0;
+                self.request.enter(Stage::Answering { has_failed: false });
                 self.news.reads.push(None);
-                self.transaction.has_read_elsewhere = self.status == b'T';
+                self.transaction.has_read_elsewhere = self.status == Status::Open;
             } else {
                 self.client.withheld += message.bytes().len();
                 return true;
             }
         }
-        match (&self.unit, kind) {
-            (Unit::Answering(has_failed), b'Z') => {
+        match (self.request.stage(), kind) {
+            (Stage::Answering { has_failed }, Response::Ready) => {
                 if *has_failed {
                     self.fail_transaction();
                 }
                 self.end_unit();
                 false
             }
-            (Unit::Answering(has_failed), _) => {
-                self.unit = Unit::Answering(*has_failed || kind == b'E');
+            (Stage::Answering { has_failed }, _) => {
+                self.request.enter(Stage::Answering {
+                    has_failed: *has_failed || kind == Response::Error,
+                });
                 true
             }
             _ => false,
@@ -261,7 +276,7 @@ impl Session {
     }
 
     pub(super) fn repeat_on_primary(&mut self) {
-        if matches!(self.unit, Unit::Preparing(_) | Unit::Tentative(_)) {
+        if matches!(*self.request.stage(), Stage::Preparing(_) | Stage::Tentative(_)) {
             self.take_back();
             self.decline(Obstacle::ReplicaError);
         }
@@ -276,7 +291,7 @@ impl Session {
 
     /// Gives up the connection to the replica.
     pub fn lose_replica(&mut self) {
-        match self.unit {
+        match *self.request.stage() {
             _ if self
                 .replica
                 .as_ref()
@@ -284,9 +299,9 @@ impl Session {
             {
                 self.end(&Report::REPLICA_LOST);
             }
-            Unit::Answering(has_failed) if !self.has_ended => {
+            Stage::Answering { has_failed } => {
                 if !has_failed {
-                    Report::REPLICA_LOST.write(&mut self.client.output, b'E', b"ERROR");
+                    Report::REPLICA_LOST.write_error(&mut self.client.output);
                 }
                 self.fail_transaction();
                 self.end_unit();

@@ -6,7 +6,9 @@
 //! psql goes on even after the error, so its transaction counts as aborted. That of a driver must not: many send no `ROLLBACK` after
 //! a failed `BEGIN`, and their pools would keep a connection on which everything fails.
 
-use super::{Conditions, PIECE, Session, Unit};
+use super::client::Refusal;
+use super::message::{Command, Response, sqlstate};
+use super::{Conditions, PIECE, Session};
 use crate::effects::BEGINS;
 use crate::frame::{self, Message};
 use crate::{Report, sql};
@@ -25,16 +27,11 @@ const MISTAKEN: Report = Report::fixed(
 
 const NO_TRANSACTION: &[u8] = b"25P01";
 
-pub(super) struct Refusal {
-    report: Report,
-    has_begin: bool,
-}
-
 impl Session {
     /// Answers the next unit with an error. The session goes on.
     pub fn refuse(&mut self, report: &Report) {
-        report.write(&mut self.client.output, b'E', b"ERROR");
-        self.refusal = (!self.has_transaction()).then(|| {
+        report.write_error(&mut self.client.output);
+        self.request.refusal = (!self.has_transaction()).then(|| {
             Box::new(Refusal {
                 report: report.clone(),
                 has_begin: false,
@@ -46,13 +43,13 @@ impl Session {
 
     /// True if the client is in a failed transaction that no server has.
     pub(super) fn is_aborted(&self) -> bool {
-        self.is_begin_refused && *self.state.application == *b"psql"
+        self.request.is_begin_refused && *self.state.application == *b"psql"
     }
 
     /// Ends the session if this error shows that the client takes its refused transaction for open. asyncpg does so for good, and
     /// sends `SAVEPOINT` in place of each later `BEGIN`.
     pub(super) fn ends_as_mistaken(&mut self, error: Message<'_>) -> bool {
-        let is_mistaken = self.is_begin_refused && frame::field(error.content(), b'C') == NO_TRANSACTION;
+        let is_mistaken = self.request.is_begin_refused && sqlstate(error.content()) == NO_TRANSACTION;
         if is_mistaken {
             self.end(&MISTAKEN);
         }
@@ -61,38 +58,28 @@ impl Session {
 
     /// Answers a unit of the transaction whose `BEGIN` was refused.
     pub(super) fn answer_aborted(&mut self, message: Message<'_>) {
-        self.is_begin_refused =
-            message.kind() != b'Q' || !sql::only_ends_transaction(frame::text(&mut message.content()));
-        if self.is_begin_refused {
+        self.request.is_begin_refused = Command::of(message) != Command::Query
+            || !sql::only_ends_transaction(frame::text(&mut message.content()));
+        if self.request.is_begin_refused {
             self.refuse(&ABORTED);
         } else {
-            frame::write(&mut self.client.output, b'C', &[b"ROLLBACK\0"]);
+            Response::Completed.write(&mut self.client.output, &[b"ROLLBACK\0"]);
             self.skip_unit();
         }
     }
 
-    pub(super) const fn is_refused(&self) -> bool {
-        matches!(self.unit, Unit::Refused(_))
-    }
-
     pub(super) fn skip_unit(&mut self) {
-        (self.unit, self.lexed, self.declined, self.is_cancelled) = (Unit::Refused(false), None, None, false);
-        self.next = 0;
+        self.request.begin_skipping();
+        (self.lexed, self.next) = (None, 0);
     }
 
     /// Drops a message of the unit. `rest` is what has come behind it.
     pub(super) fn skip(&mut self, message: Message<'_>, rest: &[u8], conditions: &Conditions<'_>) {
-        if matches!(message.kind(), b'P' | b'B' | b'D' | b'E' | b'C') {
-            self.unit = Unit::Refused(true);
-        }
-        let is_last = matches!(
-            (message.kind(), &self.unit),
-            (b'S', _) | (b'Q' | b'F', Unit::Refused(false))
-        );
-        let mut refusal = self.refusal.take();
+        let is_last = self.request.skip(Command::of(message));
+        let mut refusal = self.request.refusal.take();
         if let Some(refusal) = &mut refusal {
             refusal.has_begin |= self.effects_of(message, conditions) & BEGINS != 0;
-            self.is_begin_refused |= refusal.has_begin;
+            self.request.is_begin_refused |= refusal.has_begin;
             self.lexed = None;
         }
         if is_last {
@@ -105,10 +92,10 @@ impl Session {
             // The input is full, so nothing tells where the pipeline ends.
             self.end(&refusal.report);
         } else if !is_last {
-            self.refusal = Some(refusal);
+            self.request.refusal = Some(refusal);
         } else if refusal.has_begin && !rest.is_empty() {
             self.refuse(&refusal.report);
-            self.refusal = Some(refusal);
+            self.request.refusal = Some(refusal);
         }
     }
 }

@@ -1,7 +1,8 @@
 //! What the primary has got and not answered, for as long as another primary could take it instead.
 
 use super::PIECE;
-use crate::frame::{self, Message};
+use super::message::{Response, ends_ready, is_fatal};
+use crate::frame::Message;
 
 #[derive(Default)]
 pub(super) struct Unanswered {
@@ -56,21 +57,21 @@ impl Unanswered {
     /// Length of the beginning of an answer that the server has sent together with its last words.
     pub(super) fn broken_off(&self, input: &[u8]) -> usize {
         let mut length = 0;
-        if self.is_repeatable() && !matches!(input, [.., b'Z', 0, 0, 0, 5, _]) {
+        if self.is_repeatable() && !ends_ready(input) {
             while let Ok(Some(message)) = Message::first(&input[length..], PIECE) {
-                match message.kind() {
+                match Response::of(message) {
                     _ if is_fatal(message) => return length,
-                    b'1' | b'2' | b't' | b'T' | b'n' | b'D' | b'N' => length += message.bytes().len(),
+                    Response::Parsed
+                    | Response::Bound
+                    | Response::Parameters
+                    | Response::Columns
+                    | Response::NoColumns
+                    | Response::Row
+                    | Response::Notice => length += message.bytes().len(),
                     _ => break,
                 }
             }
         }
         0
     }
-}
-
-/// True for the error with which a server ends its connection.
-pub(super) fn is_fatal(message: Message<'_>) -> bool {
-    let is_severe = |kind| matches!(frame::field(message.content(), kind), b"FATAL" | b"PANIC");
-    message.kind() == b'E' && message.missing() == 0 && (is_severe(b'V') || is_severe(b'S'))
 }

@@ -4,12 +4,14 @@ use std::rc::Rc;
 
 use bytes::Buf as _;
 
+use super::exchange::{Owed, Own, Subject, Unsynced};
 use super::greeting::APPLICATION;
 use super::inspection::{self, Assignments};
 use super::lending::Drawn;
-use super::link::{Link, Mode, Owed, Own, Subject, Unsynced};
+use super::link::Link;
+use super::message::{Command, Response, Status, Target, begins_with_text};
 use super::statements::{self, Statement};
-use super::{Conditions, PIECE, Role, Session, Step, Unit};
+use super::{Conditions, PIECE, Role, Session, Stage, Step};
 use crate::Report;
 use crate::effects::{BEGINS, DEFINES, Effects, HIDDEN, ISOLATES, NEEDS_PRIMARY, PARTS, RECALLS, WRITES};
 use crate::frame::{self, Message};
@@ -17,12 +19,11 @@ use crate::sql::{Kind, Traits};
 
 /// Longest text of SQL that is read to its end.
 const MAX_TEXT: usize = 1 << 20;
-const CLOSE_UNNAMED: &[u8] = b"C\0\0\0\x06S\0";
 
 impl Session {
     pub(super) fn take_requests(&mut self, conditions: &Conditions<'_>) -> Step {
         loop {
-            if self.has_ended
+            if self.request.has_ended()
                 || !self
                     .client
                     .pass_rest(self.primary.as_mut().map(|primary| &mut primary.peer))
@@ -41,7 +42,10 @@ impl Session {
             {
                 self.is_primary_occupied(conditions);
             }
-            if self.is_at_replica() || self.unit == Unit::Chosen || self.is_primary_occupied(conditions) {
+            if self.is_at_replica()
+                || *self.request.stage() == Stage::Chosen
+                || self.is_primary_occupied(conditions)
+            {
                 return Step::Wait;
             }
             let input = std::mem::take(&mut self.client.input);
@@ -60,8 +64,8 @@ impl Session {
             self.prepares_to_move = false;
             return false;
         };
-        if self.status != b'I' || primary.is_working() || !primary.own.is_empty() {
-            return !primary.own.is_empty();
+        if self.status != Status::Idle || primary.exchange.is_working() || primary.exchange.owes_proxy() {
+            return primary.exchange.owes_proxy();
         }
         if std::mem::take(&mut self.state.lacks_application) && primary.backend.is_anonymous {
             let mut name = Assignments::default();
@@ -72,21 +76,24 @@ impl Session {
         let due = if let Some(carries_value) = self.lending.as_mut().and_then(|lending| lending.asks.take()) {
             if carries_value {
                 inspection::ask_last_value(&mut primary.peer.output);
-                primary.begin_own(Own::LastValue(None));
-            } else if self.state.unknown() == 0 {
+                primary.exchange.begin_own(Own::LastValue(None));
+            } else if self.state.residue.unknown() == 0 {
                 primary.sync();
             }
-            Some(self.state.unknown()).filter(|parts| *parts != 0)
-        } else if self.unit != Unit::Admitted
+            Some(self.state.residue.unknown()).filter(|parts| *parts != 0)
+        } else if *self.request.stage() != Stage::Admitted
             && std::mem::take(&mut self.prepares_to_move)
-            && self.pinned.is_none()
+            && !self.state.residue.is_pinned_for_good()
         {
             if self.state.has_drawn() {
                 inspection::ask_last_value(&mut primary.peer.output);
-                primary.begin_own(Own::LastValue(None));
+                primary.exchange.begin_own(Own::LastValue(None));
             }
             self.state.due_in_pause(conditions.is_catalog_current)
-        } else if primary.is_quiet() && !conditions.is_brief && self.pinned.is_none() {
+        } else if primary.exchange.is_quiet()
+            && !conditions.is_brief
+            && !self.state.residue.is_pinned_for_good()
+        {
             self.state
                 .due(conditions.uses_replicas, conditions.is_catalog_current)
         } else {
@@ -97,53 +104,52 @@ impl Session {
         }
         self.primary
             .as_ref()
-            .is_some_and(|primary| !primary.own.is_empty())
+            .is_some_and(|primary| primary.exchange.owes_proxy())
     }
 
     pub(super) fn inspect(&mut self, parts: Effects, is_for_read: bool, conditions: &Conditions<'_>) {
         if let Some(primary) = &mut self.primary {
             let mut question = self.state.question(parts, is_for_read, conditions.catalog);
             question.send(&mut primary.peer.output);
-            primary.begin_own(Own::Inspect(Box::new(question)));
+            primary.exchange.begin_own(Own::Inspect(Box::new(question)));
         }
     }
 
     /// Handles the first message. Returns the number of bytes that are done with.
     fn take_request(&mut self, input: &[u8], conditions: &Conditions<'_>) -> Result<usize, Step> {
-        let enough = if matches!(input.first(), Some(b'Q' | b'P')) {
-            MAX_TEXT
-        } else {
-            PIECE
-        };
+        let enough = if begins_with_text(input) { MAX_TEXT } else { PIECE };
         let Ok(message) = Message::first(input, enough) else {
             self.end(&Report::MALFORMED);
             return Err(Step::End);
         };
         self.client.is_starved = message.is_none();
         let message = message.ok_or(Step::Wait)?;
-        if message.kind() == b'X' {
+        if Command::of(message) == Command::Terminate {
             // What it has sent before is still answered.
-            self.has_ended = self
+            if self
                 .primary
                 .as_ref()
-                .is_none_or(|primary| primary.owed.is_empty() || self.client.is_closed);
+                .is_none_or(|primary| !primary.exchange.owes_client() || self.client.is_closed)
+            {
+                self.request.end_session();
+            }
             for link in self
                 .primary
                 .iter_mut()
                 .chain(&mut self.replica)
-                .filter(|_| self.has_ended && self.lending.is_none())
+                .filter(|_| self.request.has_ended() && self.lending.is_none())
             {
-                frame::write(&mut link.peer.output, b'X', &[]);
+                Command::Terminate.write(&mut link.peer.output, &[]);
             }
             return Err(Step::Wait);
         }
-        if self.is_cancelled && !self.is_refused() {
+        if self.request.is_cancelled() && !self.request.is_skipping() {
             self.refuse(&Report::CANCELLED);
         }
-        if self.is_aborted() && !self.is_refused() {
+        if self.is_aborted() && !self.request.is_skipping() {
             self.answer_aborted(message);
         }
-        if self.is_refused() {
+        if self.request.is_skipping() {
             if self.client.is_full() {
                 return Err(Step::Wait);
             }
@@ -162,11 +168,12 @@ impl Session {
                 handover.sent.extend_from_slice(message.bytes());
             }
         }
-        if self.status == b'I' && !primary.is_working() {
+        if self.status == Status::Idle && !primary.exchange.is_working() {
             self.unanswered.begin();
         }
         self.send(&mut primary, Role::Primary, message, conditions);
-        (self.primary, self.unit, self.is_primary_spared) = (Some(primary), Unit::New, false);
+        (self.primary, self.is_primary_spared) = (Some(primary), false);
+        self.request.enter(Stage::New);
         self.client.rest = (message.missing(), true);
         Ok(message.bytes().len())
     }
@@ -175,31 +182,42 @@ impl Session {
     fn route(&mut self, message: Message<'_>, input: &[u8], conditions: &Conditions<'_>) -> Result<(), Step> {
         let primary = self.primary.as_deref();
         if let Some(primary) = primary {
-            let begins_unit = primary.unsynced == Unsynced::Nothing
-                && primary.mode == Mode::Usual
-                && matches!(message.kind(), b'Q' | b'P' | b'B');
-            if primary.peer.is_full() || (conditions.is_held && begins_unit && !primary.owed.is_empty()) {
-                return Err(Step::Wait);
-            }
-        }
-        if self.unit == Unit::New
-            && conditions.uses_replicas
-            && self.pinned.is_none()
-            && primary.is_none_or(|primary| primary.mode == Mode::Usual && primary.unsynced < Unsynced::Work)
-        {
-            self.unit = self.plan(input, conditions);
-            self.client.is_starved = self.unit == Unit::New;
-            // The read has to see what came before it.
-            if matches!(self.unit, Unit::Offered(_))
-                && self.primary.as_deref().is_some_and(Link::has_unit_under_way)
+            let begins_unit = primary.exchange.unsynced() == Unsynced::Nothing
+                && primary.exchange.takes_commands()
+                && matches!(
+                    Command::of(message),
+                    Command::Query | Command::Parse | Command::Bind
+                );
+            if primary.peer.is_full() || (conditions.is_held && begins_unit && primary.exchange.owes_client())
             {
-                (self.unit, self.lexed) = (Unit::New, None);
-            }
-            if self.unit == Unit::New {
                 return Err(Step::Wait);
             }
         }
-        if let Unit::Offered(read) = &self.unit {
+        if *self.request.stage() == Stage::New
+            && conditions.uses_replicas
+            && !self.state.residue.is_pinned_for_good()
+            && primary.is_none_or(|primary| {
+                primary.exchange.takes_commands() && primary.exchange.unsynced() < Unsynced::Work
+            })
+        {
+            let planned = self.plan(input, conditions);
+            self.request.enter(planned);
+            self.client.is_starved = *self.request.stage() == Stage::New;
+            // The read has to see what came before it.
+            if matches!(*self.request.stage(), Stage::Offered(_))
+                && self
+                    .primary
+                    .as_deref()
+                    .is_some_and(|primary| primary.exchange.has_unit_under_way())
+            {
+                self.request.enter(Stage::New);
+                self.lexed = None;
+            }
+            if *self.request.stage() == Stage::New {
+                return Err(Step::Wait);
+            }
+        }
+        if let Stage::Offered(read) = self.request.stage() {
             return Err(self.step_for(read));
         }
         let is_admitted = self.is_untracked || self.is_busy();
@@ -210,18 +228,18 @@ impl Session {
         }
         match &mut self.primary {
             _ if !is_admitted => return Err(Step::Primary),
-            Some(primary) if may_need_more && !primary.is_working() => {
+            Some(primary) if may_need_more && !primary.exchange.is_working() => {
                 if self.next & ISOLATES != 0 && std::mem::take(&mut self.transaction.has_read_elsewhere) {
                     primary.take_snapshot();
                 } else if self.next & RECALLS != 0
-                    && self.status != b'E'
+                    && self.status != Status::Failed
                     && std::mem::take(&mut self.lacks_last_value)
                     && let Some(value) = self.state.last_value
                 {
                     inspection::restore_last_value(value, &mut primary.peer.output);
-                    primary.begin_own(Own::Other);
+                    primary.exchange.begin_own(Own::Other);
                 }
-                if !primary.own.is_empty() {
+                if primary.exchange.owes_proxy() {
                     return Err(Step::Wait);
                 }
             }
@@ -229,10 +247,10 @@ impl Session {
             Some(primary)
                 if self.lacks_last_value
                     && self.next & RECALLS != 0
-                    && primary.mode == Mode::Usual
-                    && primary.unsynced < Unsynced::Work =>
+                    && primary.exchange.takes_commands()
+                    && primary.exchange.unsynced() < Unsynced::Work =>
             {
-                if primary.unsynced != Unsynced::Nothing {
+                if primary.exchange.unsynced() != Unsynced::Nothing {
                     primary.split();
                 }
                 return Err(Step::Wait);
@@ -245,12 +263,12 @@ impl Session {
 
     /// Effects of the statement in a message, if it has one.
     pub(super) fn effects_of(&mut self, message: Message<'_>, conditions: &Conditions<'_>) -> Effects {
-        match message.kind() {
-            b'Q' | b'P' => {
+        match Command::of(message) {
+            Command::Query | Command::Parse => {
                 let traits = self.lex(message, conditions);
                 self.lexed.insert(traits).effects
             }
-            b'B' => {
+            Command::Bind => {
                 let mut content = message.content();
                 frame::text(&mut content);
                 let statement = self.upcoming(self.primary.as_deref(), &statements::name(&mut content));
@@ -270,7 +288,7 @@ impl Session {
         const MOST: usize = 16;
         for (count, owed) in primary
             .iter()
-            .flat_map(|primary| primary.owed.iter().rev())
+            .flat_map(|primary| primary.exchange.owed().rev())
             .enumerate()
         {
             match owed {
@@ -286,9 +304,13 @@ impl Session {
 
     /// Tells the client that a unit has ended which the primary has not seen.
     pub(super) fn end_unit(&mut self) {
-        let status = if self.is_aborted() { b'E' } else { self.status };
-        frame::write(&mut self.client.output, b'Z', &[&[status]]);
-        (self.unit, self.is_cancelled) = (Unit::New, false);
+        let status = if self.is_aborted() {
+            Status::Failed
+        } else {
+            self.status
+        };
+        Response::Ready.write(&mut self.client.output, &[&[status as u8]]);
+        self.request.finish();
     }
 
     pub(super) fn send(
@@ -302,28 +324,40 @@ impl Session {
             .then(|| self.owed_for(message, conditions))
             .flatten();
         let mut only_begins = false;
-        if role == Role::Primary && (self.unanswered.wants_more() || link.unsynced < Unsynced::Begin) {
+        if role == Role::Primary
+            && (self.unanswered.wants_more() || link.exchange.unsynced() < Unsynced::Begin)
+        {
             let is_harmless = match &owed {
                 Some(Owed::Query(Some(traits))) => is_harmless(traits, conditions),
                 Some(Owed::Bind(name, _)) => self.upcoming(Some(link), name).is_some_and(|statement| {
                     let traits = statement.traits(conditions.catalog);
-                    only_begins = traits.effects == BEGINS && link.unsynced < Unsynced::Begin;
+                    only_begins = traits.effects == BEGINS && link.exchange.unsynced() < Unsynced::Begin;
                     is_harmless(&traits, conditions)
                 }),
-                _ => matches!(message.kind(), b'P' | b'D' | b'E' | b'C' | b'S' | b'H') && !self.is_untracked,
+                _ => {
+                    matches!(
+                        Command::of(message),
+                        Command::Parse
+                            | Command::Describe
+                            | Command::Execute
+                            | Command::Close
+                            | Command::Sync
+                            | Command::Flush
+                    ) && !self.is_untracked
+                }
             };
             self.unanswered.add(message, is_harmless);
         }
         if let Some(owed) = owed {
             if let Owed::Bind(name, _) | Owed::Describe(Subject::Statement(name)) = &owed
                 && name.is_empty()
-                && !link.has_unnamed
+                && !link.exchange.has_unnamed()
             {
                 self.repair_unnamed(link, role);
             }
-            link.expect(owed);
-            if only_begins && link.mode == Mode::Usual {
-                link.unsynced = Unsynced::Begin;
+            link.exchange.expect(owed);
+            if only_begins {
+                link.exchange.only_begins();
             }
         }
         link.peer.output.extend_from_slice(message.bytes());
@@ -332,28 +366,29 @@ impl Session {
     /// Gives a server the unnamed statement of the session.
     fn repair_unnamed(&self, link: &mut Link, role: Role) {
         let unnamed = self.statements.get(b"");
-        let Some(repair) = unnamed.map_or(Some(CLOSE_UNNAMED), |unnamed| unnamed.parse.as_deref()) else {
-            return;
-        };
-        link.peer.output.extend_from_slice(repair);
-        link.expect(Owed::Repair);
+        match unnamed.map(|unnamed| unnamed.parse.as_deref()) {
+            Some(Some(parse)) => link.peer.output.extend_from_slice(parse),
+            Some(None) => return,
+            None => Target::Statement(b"").write(&mut link.peer.output, Command::Close),
+        }
+        link.exchange.expect(Owed::Repair);
         if let Some(unnamed) = unnamed.filter(|unnamed| role == Role::Replica && unnamed.is_described()) {
-            frame::write(&mut link.peer.output, b'D', &[b"S\0"]);
-            link.expect(Owed::Check(Rc::clone(unnamed)));
+            Target::Statement(b"").write(&mut link.peer.output, Command::Describe);
+            link.exchange.expect(Owed::Check(Rc::clone(unnamed)));
         }
     }
 
     fn owed_for(&mut self, message: Message<'_>, conditions: &Conditions<'_>) -> Option<Owed> {
         let mut content = message.content();
-        let subject = || match message.content() {
-            [b'S', name @ ..] => Subject::Statement(statements::name(&mut &*name)),
-            [b'P', 0] => Subject::UnnamedPortal,
+        let subject = || match Target::of(message) {
+            Some(Target::Statement(mut name)) => Subject::Statement(statements::name(&mut name)),
+            Some(Target::Portal(b"")) => Subject::UnnamedPortal,
             _ => Subject::Other,
         };
-        Some(match message.kind() {
-            b'Q' => Owed::Query(Some(self.lex(message, conditions))),
-            b'F' => Owed::Query(Some(Traits::write(0))),
-            b'P' => {
+        Some(match Command::of(message) {
+            Command::Query => Owed::Query(Some(self.lex(message, conditions))),
+            Command::FunctionCall => Owed::Query(Some(Traits::write(0))),
+            Command::Parse => {
                 let is_understood = self.state.told.can_lex(text_of(message));
                 Owed::Parse(Statement::new(
                     message,
@@ -362,15 +397,15 @@ impl Session {
                     conditions.catalog,
                 ))
             }
-            b'B' => {
+            Command::Bind => {
                 let is_unnamed = frame::text(&mut content).is_empty();
                 Owed::Bind(statements::name(&mut content), is_unnamed)
             }
-            b'D' => Owed::Describe(subject()),
-            b'C' => Owed::Close(subject()),
-            b'E' => Owed::Execute,
-            b'S' => Owed::Sync,
-            b'c' | b'f' => Owed::CopyEnd,
+            Command::Describe => Owed::Describe(subject()),
+            Command::Close => Owed::Close(subject()),
+            Command::Execute => Owed::Execute,
+            Command::Sync => Owed::Sync,
+            Command::CopyEnd => Owed::CopyEnd,
             _ => return None,
         })
     }
@@ -384,8 +419,8 @@ impl Session {
 
     pub(super) fn traits_of(&self, message: Message<'_>, conditions: &Conditions<'_>) -> Traits {
         let text = text_of(message);
-        let mut traits = match message.kind() {
-            b'P' => Traits::of_prepared(text, conditions.catalog),
+        let mut traits = match Command::of(message) {
+            Command::Parse => Traits::of_prepared(text, conditions.catalog),
             _ => Traits::of(text, conditions.catalog),
         };
         if message.missing() > 0 || !self.state.told.can_lex(text) {
@@ -409,7 +444,7 @@ fn is_harmless(traits: &Traits, conditions: &Conditions<'_>) -> bool {
 
 fn text_of(message: Message<'_>) -> &[u8] {
     let mut content = message.content();
-    if message.kind() == b'P' {
+    if Command::of(message) == Command::Parse {
         frame::text(&mut content);
     }
     frame::text(&mut content)

@@ -6,15 +6,15 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::Bond;
 use super::backend::Backend;
 use super::greeting::{APPLICATION, FORMATS, Greeting};
 use super::inspection::{Assignments, Findings, Question, ROLES, Settings};
+use super::residue::Residue;
 use crate::Catalog;
 use crate::code_check::CodeCheck;
 use crate::effects::{
-    CURSORS, Effects, HIDES, LISTENS, LOCKS, PARTS, PREPARES, READS_ANY, READS_SETTINGS, SETS, SETS_ANY,
-    SETS_LOCALLY, TEMPORARY, UNKNOWN, UNSYNCS, VOLATILE, WRITES, released,
+    Effects, HIDES, LISTENS, LOCKS, PARTS, READS_ANY, READS_SETTINGS, SETS, SETS_ANY, SETS_LOCALLY,
+    TEMPORARY, UNSYNCS, VOLATILE, WRITES, released,
 };
 use crate::frame::Message;
 use crate::sql::{Name, Traits};
@@ -26,14 +26,6 @@ const KEPT_FOR_READS: u8 = 2;
 /// `pg_settings` takes a millisecond, and listing locks stops the whole server for a moment.
 const COSTLY: Effects = SETS_ANY | LOCKS;
 const SETS_SOMETHING: Effects = SETS | SETS_LOCALLY;
-const HELD: [(Effects, Bond, &str); 5] = [
-    (TEMPORARY, Bond::Temporary, "a temporary object"),
-    (LOCKS, Bond::Lock, "an advisory lock"),
-    (CURSORS, Bond::Cursor, "a held cursor"),
-    (PREPARES, Bond::Prepared, "a statement from PREPARE"),
-    (LISTENS, Bond::Listen, "a LISTEN"),
-];
-
 /// Whether a replica can be brought into the state of the session.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Readiness {
@@ -57,13 +49,8 @@ pub(super) struct SessionState {
     defaults: Option<Settings>,
     /// A login at a replica has got a setting that it lacks. Another try would only cost that server another login.
     pub(super) differs_from_new_logins: bool,
-    /// The parts in which it has something that no other server would have.
-    held: Effects,
+    pub(super) residue: Residue,
     pub(super) channels: Vec<Name>,
-    /// The parts that may have changed since they were asked for, with `HIDES`, `UNSYNCS` and `VOLATILE`.
-    pending: Effects,
-    /// What its temporary functions do, which no catalog has.
-    temporary_code: Effects,
     /// Settings that it has set.
     names: Vec<Name>,
     /// The server has answered for all present names, so that the question will not fail a transaction.
@@ -72,8 +59,6 @@ pub(super) struct SessionState {
     is_stale: bool,
     /// Code that nobody has seen may have set what the catalog names.
     has_written: bool,
-    /// It has called something that the catalog lacks, and no current one has been seen since.
-    is_ahead_of_catalog: bool,
     /// The client may have set something, and so `RESET ALL` may change something.
     pub(super) is_altered: bool,
     is_resetting: bool,
@@ -84,8 +69,6 @@ pub(super) struct SessionState {
     /// The `application_name` of its login, and whether a reset has taken that away.
     pub(super) application: Name,
     pub(super) lacks_application: bool,
-    /// Inspections in a row that have failed.
-    failures: u8,
     spent: u8,
     /// What `lastval` gave at the last inspection in a pause, and whether it may have changed since.
     pub(super) last_value: Option<i64>,
@@ -115,26 +98,16 @@ impl SessionState {
                 effects |= self.learn(name);
             }
         }
-        if effects & TEMPORARY != 0 {
-            self.temporary_code |= effects & PARTS;
-        }
-        let mut releases = released(effects) & self.held;
-        if releases & TEMPORARY != 0 {
-            releases |= self.temporary_code;
-        }
+        self.residue.add(effects);
         if released(effects) & SETS != 0 && self.is_altered {
-            (releases, self.is_resetting) = (releases | SETS, true);
+            self.residue.add(SETS);
+            self.is_resetting = true;
         }
         if effects & (SETS | SETS_ANY) != 0 {
             (self.has_set, self.is_altered, self.is_resetting) = (true, true, false);
         }
-        self.pending |= releases | effects & (PARTS | HIDES | VOLATILE);
-        if effects & SETS != 0 {
-            self.pending |= effects & UNSYNCS;
-        }
         self.has_written |= effects & (WRITES | VOLATILE) != 0;
         self.has_drawn |= effects & WRITES != 0;
-        self.is_ahead_of_catalog |= effects & UNKNOWN != 0;
     }
 
     fn learn(&mut self, name: &Name) -> Effects {
@@ -154,7 +127,7 @@ impl SessionState {
         self.is_resetting = false;
         if std::mem::take(&mut self.is_setting) {
             self.names.retain(|name| name.contains(&b'.'));
-            self.pending |= SETS_ANY;
+            self.residue.add(SETS_ANY);
         }
     }
 
@@ -174,7 +147,9 @@ impl SessionState {
 
     /// A new catalog may name other settings, or mean that the server has read its configuration again.
     pub(super) fn follow(&mut self, catalog: &Catalog, is_current: bool) {
-        self.is_ahead_of_catalog &= !is_current;
+        if is_current {
+            self.residue.catch_up();
+        }
         self.is_catalog_current = is_current;
         if std::mem::replace(&mut self.catalog, catalog.version) != catalog.version {
             self.code_check.clone_from(&catalog.check);
@@ -184,19 +159,18 @@ impl SessionState {
         }
     }
 
-    pub(super) const fn catch_up(&mut self) {
-        self.is_ahead_of_catalog = false;
-    }
-
     /// After `DISCARD ALL`.
     pub(super) fn discard(&mut self) {
         let has_role =
             (self.findings.own.iter()).any(|(name, value)| **name == *ROLES[1] && value != b"6e6f6e65");
-        if std::mem::take(&mut self.is_altered) || has_role || self.pending & (SETS | SETS_ANY) != 0 {
+        if std::mem::take(&mut self.is_altered)
+            || has_role
+            || self.residue.suspected() & (SETS | SETS_ANY) != 0
+        {
             (self.findings.own, self.is_stale) = (Settings::default(), true);
         }
-        (self.held, self.pending, self.temporary_code) = (0, 0, 0);
-        (self.is_ahead_of_catalog, self.has_set) = (false, false);
+        self.residue.discard();
+        self.has_set = false;
         (self.channels, self.last_value, self.has_drawn) = (Vec::new(), None, false);
     }
 
@@ -218,21 +192,22 @@ impl SessionState {
     /// `transaction` has the effects of the open transaction, if there is one.
     pub(super) fn readiness(&self, read: Effects, transaction: Option<Effects>) -> Readiness {
         if self.differs_from_new_logins
-            || self.held & !self.pending & TEMPORARY != 0
-            || (read & READS_ANY != 0 && self.pending & HIDES != 0)
+            || self.residue.confirmed() & TEMPORARY != 0
+            || (read & READS_ANY != 0 && self.residue.suspected() & HIDES != 0)
         {
             return Readiness::No;
         }
         let has_set = transaction.is_some_and(|effects| effects & SETS_SOMETHING != 0);
-        let parts =
-            self.pending & (SETS_ANY | TEMPORARY) | if self.defaults.is_some() { 0 } else { SETS_ANY };
+        let parts = self.residue.suspected() & (SETS_ANY | TEMPORARY)
+            | if self.defaults.is_some() { 0 } else { SETS_ANY };
         let is_known = parts == 0
             && (self.in_transaction.is_some()
                 || !(has_set
                     || self.is_stale
-                    || self.pending & SETS != 0
+                    || self.residue.suspected() & SETS != 0
                     || (read & (READS_SETTINGS | READS_ANY) != 0 && self.has_written)));
-        let can_pay = self.spent < MAX_CREDIT || (parts & COSTLY == 0 && self.failures == 0);
+        let can_pay =
+            self.spent < MAX_CREDIT || (parts & COSTLY == 0 && !self.residue.has_failed_inspection());
         match transaction {
             _ if is_known && self.found().is_serializable => Readiness::No,
             _ if is_known => Readiness::Ready,
@@ -244,10 +219,11 @@ impl SessionState {
 
     /// The parts that are worth asking for between two transactions.
     pub(super) fn due(&self, uses_replicas: bool, is_catalog_current: bool) -> Option<Effects> {
-        let is_bound = self.pending & HIDES != 0 || self.held & !self.pending != 0;
-        let for_reads = uses_replicas && (!self.is_proven || self.pending & (SETS_ANY | TEMPORARY) != 0);
+        let is_bound = self.residue.suspected() & HIDES != 0 || self.residue.confirmed() != 0;
+        let for_reads =
+            uses_replicas && (!self.is_proven || self.residue.suspected() & (SETS_ANY | TEMPORARY) != 0);
         // The next catalog may name more settings.
-        let parts = self.pending & PARTS;
+        let parts = self.residue.suspected() & PARTS;
         let for_failover = parts != 0 && !is_bound && (is_catalog_current || parts & COSTLY == 0);
         let first = if uses_replicas && self.defaults.is_none() {
             SETS_ANY
@@ -264,11 +240,11 @@ impl SessionState {
     /// The parts to ask for before a planned switchover. Code that has run may have done more than its text shows.
     pub(super) fn due_in_pause(&self, is_catalog_current: bool) -> Option<Effects> {
         // The question would lack the names of the settings that this code has set.
-        if self.is_ahead_of_catalog && !is_catalog_current {
+        if self.residue.is_ahead_of_catalog() && !is_catalog_current {
             return None;
         }
-        let parts = if self.pending & VOLATILE == 0 {
-            self.pending & PARTS
+        let parts = if self.residue.suspected() & VOLATILE == 0 {
+            self.residue.suspected() & PARTS
         } else {
             PARTS
         };
@@ -296,15 +272,12 @@ impl SessionState {
 
     /// Takes the answer; none if the inspection has failed. `transaction` as for [`Self::readiness`].
     pub(super) fn inspected(&mut self, question: Option<Question>, transaction: Option<Effects>) {
-        self.failures = if question.is_none() {
-            self.failures.saturating_add(1)
-        } else {
-            0
-        };
         let Some(mut question) = question else {
             self.spent = MAX_CREDIT;
+            self.residue.inspection_failed();
             return;
         };
+        self.residue.inspection_succeeded();
         let mut hides = 0;
         for name in std::mem::take(&mut question.listed) {
             hides |= self.learn(&name);
@@ -321,10 +294,8 @@ impl SessionState {
         if parts & LISTENS != 0 {
             self.channels = question.channels;
         }
-        self.held = self.held & !parts | question.held;
-        self.temporary_code &= if self.held & TEMPORARY == 0 { 0 } else { PARTS };
-        let answered = parts | SETS | UNSYNCS | if parts == PARTS { VOLATILE } else { 0 };
-        self.pending = self.pending & !answered | hides;
+        self.residue.confirm(parts, question.held);
+        self.residue.add(hides);
         (self.is_proven, self.is_stale, self.has_written) = (is_current, !is_current, false);
         self.findings = found;
     }
@@ -373,42 +344,11 @@ impl SessionState {
 
     /// True if an inspection would lack the names of the settings that its last code has set.
     pub(super) const fn awaits_catalog(&self) -> bool {
-        self.is_ahead_of_catalog && !self.is_catalog_current
-    }
-
-    /// The parts that may have changed.
-    pub(super) const fn unknown(&self) -> Effects {
-        self.pending & PARTS
-    }
-
-    pub(super) const fn has_only_settings(&self) -> bool {
-        (self.held | self.pending) & (PARTS | HIDES) & !(SETS | SETS_ANY) == 0
-    }
-
-    /// A bond that no inspection would end.
-    pub(super) fn lasting_bond(&self) -> Option<Bond> {
-        // One failure may be due to a late cancel.
-        let is_unknown = self.pending & HIDES != 0 || (self.failures > 1 && self.unknown() != 0);
-        let held = HELD
-            .iter()
-            .find(|(part, ..)| self.held & !self.pending & part != 0);
-        held.map(|(_, bond, _)| *bond)
-            .or(is_unknown.then_some(Bond::Unknown))
+        self.residue.is_ahead_of_catalog() && !self.is_catalog_current
     }
 
     pub(super) const fn may_be_asynchronous(&self) -> bool {
-        self.pending & UNSYNCS != 0 || self.findings.is_asynchronous
-    }
-
-    /// What the session would lose with its server. `keeps` are the parts that can be carried over.
-    pub(super) fn bond(&self, keeps: Effects) -> Option<&'static str> {
-        match self.held & !keeps {
-            0 if self.pending & HIDES != 0 => Some("whatever DO, CALL, a function or a trigger has left"),
-            0 => (self.unknown() != 0).then_some("its latest changes"),
-            held => HELD
-                .iter()
-                .find_map(|(part, _, what)| (held & part != 0).then_some(*what)),
-        }
+        self.residue.suspected() & UNSYNCS != 0 || self.findings.is_asynchronous
     }
 
     /// Takes note of a `ParameterStatus` that the client gets.

@@ -9,6 +9,7 @@ use bytes::BytesMut;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::PIECE;
+use super::message::{Command, Response, Target};
 use crate::Catalog;
 use crate::frame::{self, Message};
 use crate::sql::{Name, Traits};
@@ -69,7 +70,7 @@ impl Statement {
     /// it anew would send rows that the client reads by the old types.
     pub(super) fn fits(&self, description: Message<'_>) -> bool {
         let mut rest = description.content().get(2..).unwrap_or_default();
-        let is_of_parameters = description.kind() == b't';
+        let is_of_parameters = Response::of(description) == Response::Parameters;
         let mut hash = if is_of_parameters {
             if description.missing() == 0 {
                 self.types.get_or_init(|| description.content().into());
@@ -91,10 +92,9 @@ impl Statement {
     pub(super) fn prepare(&self, out: &mut BytesMut) {
         let mut rest = self.parse.as_deref().map_or(&[][..], |parse| &parse[5..]);
         let (name, text) = (frame::text(&mut rest), frame::text(&mut rest));
-        frame::write(out, b'C', &[b"S", name, &[0]]);
-        frame::write(
+        Target::Statement(name).write(out, Command::Close);
+        Command::Parse.write(
             out,
-            b'P',
             &[
                 name,
                 &[0],
@@ -103,7 +103,7 @@ impl Statement {
                 self.types.get().map_or(rest, |types| types),
             ],
         );
-        frame::write(out, b'D', &[b"S", name, &[0]]);
+        Target::Statement(name).write(out, Command::Describe);
     }
 
     /// True if the client knows any of its types.

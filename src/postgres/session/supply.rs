@@ -4,10 +4,12 @@
 
 use std::rc::Rc;
 
+use super::exchange::{Owed, Unsynced};
 use super::inspection;
-use super::link::{Link, Mode, Owed, Unsynced};
+use super::link::Link;
+use super::message::{Command, Status};
 use super::statements;
-use super::{Conditions, Session, Unit};
+use super::{Conditions, Session, Stage};
 use crate::effects::LISTS;
 use crate::frame::{self, Message};
 use crate::sql::{Name, Traits};
@@ -30,10 +32,10 @@ impl Session {
         message: Message<'_>,
         conditions: &Conditions<'_>,
     ) -> bool {
-        if self.is_untracked || link.mode != Mode::Usual {
+        if self.is_untracked || !link.exchange.takes_commands() {
             return true;
         }
-        if link.is_being_supplied() {
+        if link.exchange.is_being_supplied() {
             return false;
         }
         if self.statements.is_empty() && !link.backend.has_resets {
@@ -44,14 +46,14 @@ impl Session {
             return true;
         };
         // What came before may remove the statement.
-        if !link.owed.is_empty() {
-            if link.unsynced != Unsynced::Nothing {
+        if link.exchange.owes_client() {
+            if link.exchange.unsynced() != Unsynced::Nothing {
                 link.flush();
             }
             return false;
         }
         // After a failure the server would skip a Query, and no Sync follows that.
-        let finish = if link.unsynced == Unsynced::Nothing {
+        let finish = if link.exchange.unsynced() == Unsynced::Nothing {
             Link::split
         } else {
             Link::flush
@@ -71,13 +73,13 @@ impl Session {
                     Owed::Supply(name),
                     Owed::Check(Rc::clone(statement)),
                 ] {
-                    link.expect(owed);
+                    link.exchange.expect(owed);
                 }
                 link.flush();
             }
             Lack::Name(name) => {
                 inspection::parse(&mut link.peer.output, &[&*name, &[0]].concat(), b"");
-                link.expect(Owed::Supply(name));
+                link.exchange.expect(Owed::Supply(name));
                 finish(link);
             }
             Lack::CleanList => {
@@ -86,24 +88,24 @@ impl Session {
             }
             Lack::All => {
                 self.supply_all(link);
-                if link.own.is_empty() {
+                if !link.exchange.owes_proxy() {
                     return self.supply(link, message, conditions);
                 }
             }
         }
-        self.unit = Unit::Admitted;
+        self.request.enter(Stage::Admitted);
         false
     }
 
     fn lack(&mut self, link: &Link, message: Message<'_>, conditions: &Conditions<'_>) -> Option<Lack> {
-        let (kind, mut content) = (message.kind(), message.content());
+        let (kind, mut content) = (Command::of(message), message.content());
         match kind {
-            b'B' => _ = frame::text(&mut content),
-            b'D' => content = content.strip_prefix(b"S")?,
-            b'P' | b'Q' => self.lexed = Some(self.lex(message, conditions)),
+            Command::Bind => _ = frame::text(&mut content),
+            Command::Describe => content = content.strip_prefix(b"S")?,
+            Command::Parse | Command::Query => self.lexed = Some(self.lex(message, conditions)),
             _ => return None,
         }
-        let name = if kind == b'Q' {
+        let name = if kind == Command::Query {
             Name::new()
         } else {
             statements::name(&mut content)
@@ -114,7 +116,10 @@ impl Session {
             if traits.has(LISTS) && link.backend.has_resets {
                 return Some(Lack::CleanList);
             }
-            if traits.has(LISTS) && !link.has_all && link.unsynced == Unsynced::Nothing && self.status != b'E'
+            if traits.has(LISTS)
+                && !link.has_all
+                && link.exchange.unsynced() == Unsynced::Nothing
+                && self.status != Status::Failed
             {
                 return Some(Lack::All);
             }
@@ -126,8 +131,8 @@ impl Session {
                 .map(Lack::Name)
         };
         match kind {
-            b'P' if is_missing(&name) => Some(Lack::Name(name)),
-            b'P' | b'Q' => of_text(self.lexed.as_ref()?),
+            Command::Parse if is_missing(&name) => Some(Lack::Name(name)),
+            Command::Parse | Command::Query => of_text(self.lexed.as_ref()?),
             _ if own(&name).is_some_and(|statement| !link.has(statement)) => Some(Lack::Statement(name)),
             _ => of_text(
                 &self
