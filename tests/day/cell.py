@@ -276,7 +276,7 @@ class Cell:
             await asyncio.sleep(after)
             while not self.is_finished:
                 await (self.read(user, self.readers[user]) if user in self.readers else self.round(user))
-                await asyncio.sleep(self.stack.pause)
+                await asyncio.sleep(self.stack.pause_of(user))
 
         self.loops.append(asyncio.create_task(work()))
 

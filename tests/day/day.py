@@ -12,6 +12,7 @@ from pathlib import Path
 
 import rules
 import stacks
+import steady
 from cell import Cell
 from databases import Database
 from databases.mysql import MariaDb, MySql
@@ -98,7 +99,7 @@ async def run_event(lab: Lab, table: Table, database: Database, event: Event, ch
         await asyncio.gather(*(cell.rounds(cell.users, 1) for cell in day.cells))
         for cell in day.cells:
             for number, user in enumerate(cell.users):
-                cell.keep_working(user, after=number * cell.stack.pause / len(cell.users))
+                cell.keep_working(user, after=number * cell.stack.pause_of(user) / len(cell.users))
         await asyncio.sleep(1)
         began = time.monotonic()
         async with day.resources:
@@ -113,6 +114,9 @@ async def run_event(lab: Lab, table: Table, database: Database, event: Event, ch
         await database.caught_up()
         for cell in day.cells:
             await rules.judge(day, cell)
+        if chosen[0].pool and event.name in steady.EVENTS:
+            await steady.measure(day)
+        for cell in day.cells:
             write_record(lab, cell, began)
             table.enter(lab, event, cell)
         print(f"        {event.name} took {time.monotonic() - began:.0f} s", flush=True)
@@ -128,6 +132,8 @@ async def run_database(
     table: Table, kind: type[Database], kinds: list[type[Stack]], events: list[Event], together: int | None, has_pool: bool, lab: Lab
 ) -> None:
     database = kind(lab)
+    if has_pool:
+        database.settings = database.settings | steady.LOGGING
     chosen = [stack(lab, database) for stack in kinds]
     for stack in chosen:
         if has_pool:
@@ -159,7 +165,7 @@ def main() -> int:
     for option, names in (("--databases", DATABASES), ("--stacks", STACKS), ("--events", EVENTS)):
         parser.add_argument(option, nargs="+", choices=names, default=list(names), metavar="NAME", help=f"of {', '.join(names)}")
     parser.add_argument("--quick", action="store_true", help="only the slice for continuous integration")
-    parser.add_argument("--pool", action="store_true", help="only the SQL stacks, with a pool of a quarter of their connections")
+    parser.add_argument("--pool", action="store_true", help="only the SQL stacks, with a pool of a sixth of their connections")
     parser.add_argument("--together", type=int, metavar="N", help="the most stacks that go through an event at once (all; 4 with SQL)")
     parser.add_argument("--keep", action="store_true", help="keep configurations, logs, and the record of each cell")
     options = parser.parse_args()

@@ -26,6 +26,8 @@ from stack import SITES, Failed, Foreign, Stack, User, Way
 
 PROGRAMS = SITES / "sql"
 CLOSING = 10
+# With a pool, at least so many sessions share each server connection.
+SHARING = 6
 
 
 class Driver:
@@ -157,10 +159,10 @@ class SqlStack(Stack):
     clients = 1
     #: How many connections one program has while it serves one request at a time.
     connections = 1
-    #: A smaller pool could be filled by requests that each wait for a second connection.
-    least_pool = 1
     #: False if nearly all its sessions must be able to share their connections.
     may_be_bound = True
+    #: False if a read changes settings or calls functions, or if something else does so in the background.
+    has_plain_reads = True
     #: So that events meet open transactions.
     linger_ms = 200
     #: False if the application has tables of its own.
@@ -179,13 +181,20 @@ class SqlStack(Stack):
                 ("replacement", "brief harm"): "A session stays with the old process, and ends shortly before `drain.max`.",
                 ("read-only-primary", "harm to readers"): "While there is no primary, a `postgres` listener also holds reads.",
             }
+        else:
+            reason = "While clients keep logging in, each proxy has the server check one of their logins every second."
+            self.limits = {(event, "login checks"): reason for event in ("nothing", "paused-switchover")}
 
     def use_pool(self, held: int = 0) -> None:
         """`held` transactions stay open through the event, and no pool can lend their connections."""
-        # A single session would have nobody to share with. Brief sessions share with those that follow.
-        if self.keeps_connections:
-            self.users_per_proxy = 2
-        self.pool = max(self.least_pool, held + 1, math.ceil(self.users_per_proxy * self.connections / 4))
+        self.users_per_proxy = max(2, math.ceil(SHARING / self.connections))
+        self.pool = max(held + 1, self.users_per_proxy * self.connections // SHARING)
+        # When all users write at once, the last one must wait less than the second after which `status` reports it.
+        self.linger_ms = 80
+
+    def requests_at_once(self) -> int:
+        """Without several of them, an application's own pool takes the same connection again and again."""
+        return min(self.clients, self.connections) if self.keeps_connections else 1
 
     def config(self) -> dict[str, Any]:
         config = super().config()

@@ -14,7 +14,7 @@ from lab import EXTRA, NOTICE
 from pool_use import pool_use
 
 # Brief harm has a name of its own, so that a stack's reason for an ended session covers no outage.
-RULES = {"harm": "H", "brief harm": "H", "harm to readers": "H", "level": "L", "pay": "P", "status": "S"}
+RULES = {"harm": "H", "brief harm": "H", "harm to readers": "H", "level": "L", "pay": "P", "login checks": "P", "status": "S"}
 # A reader on a TCP port may be moved to the primary, and back.
 BRIEF = 2
 # A replica that was ejected or rebuilt has this long to get its share again.
@@ -26,6 +26,8 @@ MOST_STATEMENTS_PER_SECOND = 10
 MOST_BOUND = 0.05
 # From this duration on, an operation has waited.
 SLOW = 2.0
+# `status` already reports a wait of this length for a connection of the pool.
+POOL_WAIT = 1.0
 # Five seconds, and the time that `status` takes to notice and to be asked.
 TROUBLE = 6.5
 # `status` judges by the last ten seconds.
@@ -129,10 +131,10 @@ async def judge_level(day: Day, cell: Cell, proxied: list[Operation]) -> None:
         cell.fault("level", f"{len(foreign)} reads have shown a row of another tenant")
 
 
-def alarms(overview: dict[str, Any]) -> bool:
+def alarms(overview: dict[str, Any], *explained: str) -> bool:
     """A busy machine is not the event's doing."""
     causes = {problem["cause"] for problem in (overview["problems"] or {}).values() if problem["state"] in ALARMS}
-    return overview["verdict"] != "fine" and causes != {"slow_machine"}
+    return overview["verdict"] != "fine" and not (causes and causes <= {"slow_machine", *explained})
 
 
 def judge_status(day: Day, cell: Cell, proxied: list[Operation], direct: list[Operation]) -> None:
@@ -163,7 +165,9 @@ def judge_status(day: Day, cell: Cell, proxied: list[Operation], direct: list[Op
                 cell.fault("status", f"proxy {number} said {headline!r}, and no problem named {' or '.join(day.culprits)}")
                 break
         for at, overview in proxy.overviews:
-            if alarms(overview) and not any(began <= at <= ended + MEMORY for began, ended in reasons):
+            has_queued = any(each.began <= at <= each.ended + MEMORY for each in proxied if each.ended - each.began > POOL_WAIT)
+            explained = ["postgres_pool_wait"] if has_queued else []
+            if alarms(overview, *explained) and not any(began <= at <= ended + MEMORY for began, ended in reasons):
                 cell.fault("status", f"proxy {number} said {overview['headline']!r} while users were well")
                 break
 
@@ -180,7 +184,7 @@ async def replica_share(day: Day, cell: Cell) -> tuple[int, int]:
         each = cell.stack.reads_per_write if cell.stack.has_sessions else 1
         operations = await cell.rounds(cell.users, day.reads // each // sum(not user.way.is_direct for user in cell.users), each)
     else:
-        operations = await cell.rounds(cell.users, 2, cell.stack.reads_per_write)
+        operations = await cell.rounds(cell.users, 1 if cell.stack.users_per_proxy > 2 else 2, cell.stack.reads_per_write)
     at_primary, at_replica = (later - earlier for earlier, later in zip(before, await executed(), strict=True))
     reads = collections.Counter(each.user.way.is_direct for each in operations if each.kind == "read" and not each.error)
     # A read that was repeated at the primary has saved it nothing.
@@ -229,9 +233,8 @@ async def measure_pool(cell: Cell) -> None:
     stack = cell.stack
     if not stack.keeps_connections:
         # A connection outlives its last session only by a second, so these must follow each other closely.
-        await cell.rounds(cell.users, 1, 6)
-    elif (requests := min(stack.clients, stack.connections)) > 1:
-        # Without several requests at once, an application's own pool takes the same connection again and again.
+        await cell.rounds(cell.users, 1, 6 // stack.users_per_proxy)
+    elif (requests := stack.requests_at_once()) > 1:
         await cell.rounds(cell.users * requests, 2)
     for proxy in cell.proxies:
         proxy.pool_uses.append(await pool_use(proxy))

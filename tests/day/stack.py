@@ -242,6 +242,10 @@ class Stack:
     def config(self) -> dict[str, Any]:
         return guide(*self.guide)
 
+    def pause_of(self, user: User) -> float:
+        """More than two users at a proxy share the work of two, so that they need no more CPU."""
+        return self.pause if user.way.is_direct else self.pause * max(1, self.users_per_proxy / 2)
+
     def all_keys(self) -> str:
         return f"SELECT key FROM {self.table}"
 

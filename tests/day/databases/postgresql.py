@@ -7,6 +7,7 @@ import shutil
 import signal
 import time
 from collections.abc import AsyncIterator
+from pathlib import Path
 from typing import Any
 
 import asyncpg
@@ -47,6 +48,9 @@ class Cluster(Database):
             "CREATE EXTENSION pg_stat_statements",
         ):
             await self.rows(self.primary, statement)
+
+    def log(self, member: str) -> Path:
+        raise NotImplementedError
 
     def login(self, member: str, user: str = "shop") -> dict[str, str]:
         return {"host": host(member), "port": member.partition(":")[2], "user": user, "password": self.password}
@@ -96,6 +100,9 @@ class Postgres(Cluster):
 
     def pid(self, member: str) -> int:
         return self.servers.servers[host(member)].process.pid
+
+    def log(self, member: str) -> Path:
+        return self.servers.servers[host(member)].log
 
     @contextlib.asynccontextmanager
     async def lagging(self, seconds: int) -> AsyncIterator[None]:
@@ -245,6 +252,9 @@ class Patroni(Cluster):
 
     def pid(self, member: str) -> int:
         return int((self.servers.home(self.agent(member)) / "data/postmaster.pid").read_text().split()[0])
+
+    def log(self, member: str) -> Path:
+        return self.servers.agents[self.agent(member)].log
 
     @contextlib.asynccontextmanager
     async def lagging(self, _: int) -> AsyncIterator[None]:

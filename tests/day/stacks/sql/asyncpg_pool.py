@@ -11,6 +11,7 @@ class Asyncpg(SqlStack):
     clients = 8
     connections = 10
     may_be_bound = False
+    has_plain_reads = False
 
     async def install(self) -> None:
         self.command = [sys.executable, PROGRAMS / "asyncpg_notes.py"]

@@ -9,6 +9,7 @@ class GraphileWorker(SqlStack):
     table = "graphile_notes"
     clients = 8
     connections = 4
+    has_plain_reads = False
 
     async def install(self) -> None:
         await self.use_node("graphile.cjs", "graphile-worker@0.17.3")

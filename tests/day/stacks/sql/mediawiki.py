@@ -41,11 +41,13 @@ class MediaWiki(SqlStack):
     has_plain_table = False
     clients = 16
     connections = 2
-    # Both visitors can be at one proxy.
-    least_pool = 3
     reads_per_write = 3
     # An edit takes a core for a third of a second.
     pause = 2.0
+
+    def use_pool(self, held: int = 0) -> None:
+        """Both visitors can be at one proxy, and would fill a smaller pool while each waits for its second connection."""
+        self.pool = 3 + held
 
     async def prepare(self) -> None:
         apache.install()

@@ -8,6 +8,7 @@ from driver import PROGRAMS, SqlStack
 class Tenants(SqlStack):
     name = "tenants"
     table = "tenant_notes"
+    has_plain_reads = False
 
     async def install(self) -> None:
         self.command = [sys.executable, PROGRAMS / "tenant_notes.py"]
