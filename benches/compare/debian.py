@@ -40,7 +40,7 @@ def unpacked(home: pathlib.Path) -> dict[str, pathlib.Path]:
     return found
 
 
-def download(state: pathlib.Path) -> list[pathlib.Path]:
+def download(state: pathlib.Path, packages: tuple[str, ...] = (*PROGRAMS, "patchelf")) -> list[pathlib.Path]:
     mirrors = run("apt-get", "indextargets", "--format", "$(REPO_URI)", "Label: Debian").split()
     if not mirrors:
         raise tools.Missing("apt has no package lists of Debian")
@@ -61,7 +61,7 @@ Dir::Etc::sourceparts "{state}/empty";
 """)
     apt = ("apt-get", "-c", state / "apt.conf")
     run(*apt, "update", "--error-on=any")
-    run(*apt, "install", "--download-only", "--yes", "--no-install-recommends", *PROGRAMS, "patchelf")
+    run(*apt, "install", "--download-only", "--yes", "--no-install-recommends", *packages)
     return sorted(state.glob("archives/*.deb"))
 
 

@@ -29,6 +29,7 @@ from stack import PATIENCE, DirectWay, Failed, find_stacks
 STACKS = find_stacks(stacks.sql)
 ROUND = 11  # A write and ten reads.
 TURNS = 3
+SECONDS = 2
 # Sessions are then older than a second, and their statements prepared.
 WARM_UP = 1.2
 READ_MS = 1.0
@@ -219,14 +220,19 @@ async def full(clusters: list[Servers], proxy: GuideProxy) -> AsyncIterator[None
         await servers.script("ALTER ROLE shop NOSUPERUSER")
 
 
-async def measure(lab: Lab, options: argparse.Namespace) -> None:
+def two_clusters(lab: Lab, kind: type[Servers]) -> list[Servers]:
     clusters = []
     for name in ("direct", "proxied"):
         own = Lab(lab.folder / name, lab.binary, lab.rate, lab.session)
         own.folder.mkdir()
         own.programs = lab.programs
-        clusters.append(Servers(own))
-    pairs = {name: [STACKS[name](servers.lab, servers) for servers in clusters] for name in options.stacks}
+        clusters.append(kind(own))
+    return clusters
+
+
+async def measure(lab: Lab, options: argparse.Namespace) -> None:
+    clusters = two_clusters(lab, Servers)
+    pairs = {name: [STACKS[name](servers.lab, servers) for servers in clusters] for name in options.stacks if name in STACKS}
     cases = [case for name, case in CASES.items() if name in options.cases]
     cells: dict[str, list[str]] = {name: [] for name in pairs}
     async with clusters[0].running(), clusters[1].running():
@@ -242,7 +248,7 @@ async def measure(lab: Lab, options: argparse.Namespace) -> None:
                     await resources.enter_async_context(full(clusters, proxy))
                 for name, sides in pairs.items():
                     try:
-                        cells[name].append(await compare(lab, case, sides, proxy, 1 if options.quick else options.seconds))
+                        cells[name].append(await compare(lab, case, sides, proxy, 1 if options.quick else options.seconds or SECONDS))
                     except* (Failed, TimeoutError) as errors:
                         lab.check(f"{name}, {case.title}: no operation fails", False, repr(errors.exceptions[0])[:200])
                         cells[name].append("failed")

@@ -15,6 +15,7 @@ import five_drivers
 import freshness
 import pool.clients
 import pool.cpu
+import pool.server
 import pool.tenants
 import primary
 import sentinel
@@ -33,7 +34,8 @@ PARTS = {
     "memory": lambda lab, options: costs.measure(lab, costs.memory, options.quick),
     "barrier": lambda lab, options: costs.measure(lab, costs.barrier, options.quick),
     "pool-clients": lambda lab, options: pool.clients.measure(lab, options.quick),
-    "pool-cpu": lambda lab, options: pool.cpu.measure(lab, options.quick),
+    "pool-cpu": pool.cpu.measure,
+    "pool-server": pool.server.measure,
     "pool-tenants": lambda lab, options: pool.tenants.measure(lab, options.quick),
 }
 
@@ -43,17 +45,24 @@ def main() -> int:
     parser.add_argument("binary", type=Path, help="Bellwether")
     parser.add_argument("--only", choices=PARTS, nargs="+", default=["postgres", "sentinel"], help="the parts to run (postgres sentinel)")
     parser.add_argument("--quick", action="store_true", help="small sizes, to see that a part works")
-    parser.add_argument("--rounds", type=int, default=1, help="how often each fault happens (1)")
-    for option, names in (("--stacks", primary.STACKS), ("--cases", primary.CASES)):
-        listed = f"for `primary`, of {', '.join(names)}"
+    parser.add_argument("--rounds", type=int, default=1, help="how often each fault happens, or `pool-cpu` takes its three turns (1)")
+    for option, users, names in (
+        ("--stacks", "`primary` and `pool-server`", pool.server.STACKS),
+        ("--cases", "`primary`", primary.CASES),
+        ("--loads", "`pool-cpu`", pool.cpu.LOADS),
+        ("--protocols", "`pool-cpu`", pool.cpu.PROTOCOLS),
+    ):
+        listed = f"for {users}, of {', '.join(names)}"
         parser.add_argument(option, nargs="+", choices=names, default=list(names), metavar="NAME", help=listed)
-    parser.add_argument("--seconds", type=float, default=2, help="for `primary`: how long each side of each figure is measured (2)")
+    parser.add_argument("--seconds", type=float, help="how long each figure is measured, for `primary` (2) and `pool-server` (5)")
     parser.add_argument("--keep", action="store_true", help="keep configurations and logs")
     options = parser.parse_args()
     if options.rounds < 1:
         parser.error("--rounds must be at least 1")
-    if not options.seconds > 0:
+    if options.seconds is not None and not options.seconds > 0:
         parser.error("--seconds must be above 0")
+    if "primary" in options.only and not primary.STACKS.keys() & options.stacks:
+        parser.error("these stacks run only in `pool-server`")
     parts = {name: functools.partial(PARTS[name], options=options) for name in options.only}
     return asyncio.run(run_parts(str(options.binary.resolve()), parts, sentinel.RATE, options.keep))
 

@@ -2,12 +2,16 @@
 
 import contextlib
 import json
+import shutil
 import signal
+import subprocess
+import tempfile
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 
+import debian
 import programs
-from lab import Lab, Program, Proxy, free_ports
+from lab import Lab, Missing, Program, Proxy, free_ports
 from postgres import Streaming
 
 PEER = "HAProxy"
@@ -68,8 +72,8 @@ listen db
 
 
 @contextlib.asynccontextmanager
-async def pooler(lab: Lab, port: int, binary: Path, *options: object) -> AsyncIterator[tuple[Program, int]]:
-    program = await lab.start(binary.name, binary, *options, user="postgres")
+async def pooler(lab: Lab, port: int, name: str, *command: object) -> AsyncIterator[tuple[Program, int]]:
+    program = await lab.start(name, *command, user="postgres")
 
     async def answers() -> bool:
         assert program.alive(), program.said()
@@ -78,10 +82,30 @@ async def pooler(lab: Lab, port: int, binary: Path, *options: object) -> AsyncIt
         return False
 
     try:
-        await lab.until(binary.name, answers)
+        await lab.until(name, answers)
         yield program, port
     finally:
         await program.end(signal.SIGINT)
+
+
+def newest_pgbouncer(lab: Lab) -> list[object]:
+    """The command for that of Debian testing, with its own libraries. Debian 12's cannot pool prepared statements."""
+    kept = programs.KEPT / "pgbouncer-testing"
+    if not kept.exists():
+        with tempfile.TemporaryDirectory(dir=programs.KEPT) as state:
+            try:
+                for package in debian.download(Path(state), ("pgbouncer",)):
+                    debian.run("dpkg-deb", "--extract", package, Path(state, "root"))
+            except subprocess.CalledProcessError as error:
+                raise Missing(f"PgBouncer of Debian testing: {error.stderr}") from None
+            libraries = next(Path(state).glob("root/usr/lib/*/libc.so.6")).parent
+            shutil.copy(Path(state, "root/usr/sbin/pgbouncer"), libraries)
+            libraries.rename(kept)
+    # It runs as PostgreSQL's user, who may not be able to read the repository.
+    home = lab.folder / kept.name
+    if not home.exists():
+        shutil.copytree(kept, home, symlinks=True)
+    return [next(home.glob("ld-linux*.so.*")), "--library-path", home, home / "pgbouncer"]
 
 
 def pgbouncer(
@@ -89,6 +113,7 @@ def pgbouncer(
 ) -> contextlib.AbstractAsyncContextManager[tuple[Program, int]]:
     """Without a file of `users`, everybody gets in as `postgres`."""
     settings |= {"auth_type": "scram-sha-256", "auth_file": users} if users else {"auth_type": "any"}
+    settings.setdefault("pool_mode", "transaction")
     (port,) = free_ports(1)
     config = servers.home / "pgbouncer.ini"
     config.write_text(f"""
@@ -98,9 +123,8 @@ postgres = host={servers.hosts[0]} port={servers.sql} {"" if users else "user=po
 listen_addr = 127.0.0.1
 listen_port = {port}
 unix_socket_dir =
-pool_mode = transaction
 """ + "".join(f"{key} = {value}\n" for key, value in settings.items()))
-    return pooler(servers.lab, port, programs.debian("pgbouncer", "pgbouncer"), config)
+    return pooler(servers.lab, port, "pgbouncer", *newest_pgbouncer(servers.lab), config)
 
 
 def pgpool(servers: Streaming, uses_replica: bool) -> contextlib.AbstractAsyncContextManager[tuple[Program, int]]:
@@ -118,4 +142,4 @@ def pgpool(servers: Streaming, uses_replica: bool) -> contextlib.AbstractAsyncCo
         settings |= {f"backend_hostname{number}": host, f"backend_port{number}": servers.sql, f"backend_weight{number}": weight}
     config = home / "pgpool.conf"
     config.write_text("".join(f"{key} = '{value}'\n" for key, value in settings.items()))
-    return pooler(servers.lab, port, programs.debian("pgpool", "pgpool2"), "--dont-detach", "--discard-status", "-f", config)
+    return pooler(servers.lab, port, "pgpool", programs.debian("pgpool", "pgpool2"), "--dont-detach", "--discard-status", "-f", config)

@@ -13,13 +13,13 @@ from collections.abc import AsyncIterator
 import asyncpg
 
 import programs
-import tools
 from lab import Lab, Program
 from one_port import LOGIN, SqlProxy, prepare, url
 from postgres import Streaming
-from sides import pgbouncer
+from sides import newest_pgbouncer, pgbouncer
 
 SIZE = 20
+CLIENTS = 200
 LOGINS_AT_ONCE = 50
 
 
@@ -28,8 +28,6 @@ class Side:
     name: str
     program: Program
     port: int
-    #: Whether a prepared statement outlives its transaction.
-    prepares: bool = True
 
     @contextlib.asynccontextmanager
     async def sessions(self, count: int) -> AsyncIterator[list[asyncpg.Connection]]:
@@ -38,7 +36,7 @@ class Side:
 
         async def log_in() -> None:
             async with turns:
-                opened.append(await asyncpg.connect(url(self.port), statement_cache_size=100 if self.prepares else 0))
+                opened.append(await asyncpg.connect(url(self.port)))
 
         try:
             await asyncio.gather(*(log_in() for _ in range(count)))
@@ -58,30 +56,29 @@ def cheap_verifier(password: str) -> str:
 
 
 @contextlib.asynccontextmanager
-async def running(lab: Lab, schema: str = "") -> AsyncIterator[Streaming]:
+async def running(lab: Lab, schema: str = "", **settings: object) -> AsyncIterator[Streaming]:
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
     print((await lab.run(programs.postgres() / "postgres", "--version")).strip())
-    async with Streaming(lab, "0", autovacuum="off", hot_standby_feedback="on") as servers:
+    async with Streaming(lab, "0", autovacuum="off", hot_standby_feedback="on", **settings) as servers:
         password = f"ALTER ROLE shop PASSWORD '{cheap_verifier(LOGIN['PGPASSWORD'])}'"
         await prepare(servers, servers.hosts[0], f"{password}; {schema}")
         yield servers
 
 
 @contextlib.asynccontextmanager
-async def ours(servers: Streaming, level: str, workers: int) -> AsyncIterator[tuple[Side, SqlProxy]]:
-    async with SqlProxy(servers, f"{level}-{workers}", {"sql": level}, threads=workers, pool=SIZE) as proxy:
+async def ours(servers: Streaming, level: str, workers: int, has_pool: bool = True) -> AsyncIterator[tuple[Side, SqlProxy]]:
+    async with SqlProxy(servers, f"{level}-{workers}", {"sql": level}, threads=workers, pool=SIZE if has_pool else None) as proxy:
         name = f"Bellwether, `{level}`, {workers} worker{'s' if workers > 1 else ''}"
         yield Side(name, proxy.program, proxy.ports["sql"]), proxy
 
 
 @contextlib.asynccontextmanager
-async def peer(servers: Streaming) -> AsyncIterator[Side]:
-    version = tools.version(programs.debian("pgbouncer", "pgbouncer"), ["--version"])
-    prepares = tuple(map(int, version.split("."))) >= (1, 21)
+async def peer(servers: Streaming, has_pool: bool = True) -> AsyncIterator[Side]:
+    version = (await Lab.run(*newest_pgbouncer(servers.lab), "--version")).split()[1]
     ((verifier,),) = await servers.query(servers.hosts[0], "SELECT rolpassword FROM pg_authid WHERE rolname = 'shop'")
     users = servers.home / "users.txt"
     users.write_text(f'"shop" "{verifier}"\n')
-    settings = {"default_pool_size": SIZE, "max_client_conn": 2500} | ({"max_prepared_statements": 200} if prepares else {})
-    async with pgbouncer(servers, users, **settings) as (program, port):
-        yield Side(f"PgBouncer {version}", program, port, prepares)
+    mode, size = ("transaction", SIZE) if has_pool else ("session", CLIENTS)
+    async with pgbouncer(servers, users, pool_mode=mode, default_pool_size=size, max_client_conn=2500) as (program, port):
+        yield Side(f"PgBouncer {version}", program, port)

@@ -1,5 +1,6 @@
-"""Throughput and CPU with `pgbench -S`. The proxies take turns, and all statements go to the primary."""
+"""Throughput and CPU with pgbench, beside PgBouncer. The proxies take turns, and all statements go to the primary."""
 
+import argparse
 import dataclasses
 import os
 import re
@@ -10,18 +11,40 @@ import programs
 from lab import Lab
 from measure import cpu_seconds
 from one_port import LOGIN, url
-from pool import Side, ours, peer, running
+from pool import CLIENTS, SIZE, Side, ours, peer, running
 from postgres import Streaming
 
-CASES = {"simple": "-Msimple", "extended": "-Mextended", "prepared": "-Mprepared", "a login each": "-C"}
-LEAST_THROUGHPUT = 0.8
-MOST_CPU = 1.3
+PROTOCOLS = ("simple", "extended", "prepared")
+MIXED = ("-bselect-only@5", "-bsimple-update@1")
+TURNS = 3
+
+
+@dataclasses.dataclass(frozen=True)
+class Load:
+    title: str
+    options: tuple[str, ...]
+    #: Transactions of each client in a turn.
+    each: int
+    #: The goals, as multiples of PgBouncer's figures.
+    least_throughput: float | None = None
+    most_cpu: float | None = None
+    has_pool: bool = True
+    protocols: tuple[str, ...] = PROTOCOLS
+
+
+LOADS = {
+    "reads": Load("`pgbench -S`", ("-S",), 100, least_throughput=1.0, most_cpu=1.3),
+    "logins": Load("a login for each read", ("-S", "-C"), 10, least_throughput=0.8, protocols=("simple",)),
+    "no-pool": Load("`pgbench -S` without a pool", ("-S",), 80, most_cpu=1.0, has_pool=False),
+    # pgbench blocks all its clients while one prepares a statement, so it hangs if their open transactions fill the pool.
+    "mixed": Load("five reads per write transaction", MIXED, 50, least_throughput=0.9, protocols=("simple", "extended")),
+}
 
 
 @dataclasses.dataclass
 class Turn:
     per_second: float
-    #: Microseconds of CPU for each transaction.
+    #: Seconds of CPU.
     proxy: float
     server: float
 
@@ -33,17 +56,16 @@ def server_seconds(servers: Streaming) -> float:
     return cpu_seconds(pid) + sum(map(int, of_children)) / os.sysconf("SC_CLK_TCK")
 
 
-async def turn(servers: Streaming, side: Side, option: str, clients: int, each: int) -> Turn:
-    """The CPU includes the logins, so both sides get the same number of transactions rather than the same time."""
+async def turn(servers: Streaming, side: Side, options: tuple[str, ...], clients: int, each: int) -> Turn:
+    """Both sides get the same transactions rather than the same time."""
     proxy_before = cpu_seconds(side.program.process.pid)
     server_before = server_seconds(servers)
-    report = await Lab.run(programs.postgres() / "pgbench", "-nS", option, "-c", clients, "-t", each, url(side.port))
-    count = int(re.findall(r"actually processed: (\d+)", report)[0])
-    assert count == clients * each, report
+    report = await Lab.run(programs.postgres() / "pgbench", "-n", "--random-seed=1", *options, "-c", clients, "-t", each, url(side.port))
+    assert int(re.findall(r"actually processed: (\d+)", report)[0]) == clients * each, report
     return Turn(
         per_second=float(re.findall(r"tps = (\S+)", report)[0]),
-        proxy=(cpu_seconds(side.program.process.pid) - proxy_before) / count * 1e6,
-        server=(server_seconds(servers) - server_before) / count * 1e6,
+        proxy=cpu_seconds(side.program.process.pid) - proxy_before,
+        server=server_seconds(servers) - server_before,
     )
 
 
@@ -51,36 +73,51 @@ def spread(ratios: list[float]) -> str:
     return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
 
 
-def judge(lab: Lab, case: str, turns: dict[str, list[Turn]]) -> None:
+def judge(lab: Lab, title: str, load: Load, turns: dict[str, list[Turn]], transactions: int) -> str:
+    """Returns the row of the table."""
     for name, measured in turns.items():
-        rate, proxy, server = map(statistics.median, zip(*map(dataclasses.astuple, measured), strict=True))
-        print(f"        {case}, {name}: {rate:.0f} a second; CPU of the proxy {proxy:.1f} µs, of the server {server:.1f} µs")
-    if len(turns) < 2:
-        lab.check(f"{case}: compared with PgBouncer", False, "put version 1.21 or later first in PATH")
-        return
+        rate, *used = map(statistics.median, zip(*map(dataclasses.astuple, measured), strict=True))
+        proxy, server = (seconds / transactions * 1e6 for seconds in used)
+        print(f"        {title}, {name}: {rate:.0f} a second; CPU of the proxy {proxy:.1f} µs, of the server {server:.1f} µs")
     pairs = list(zip(*turns.values(), strict=True))
     rates = [own.per_second / other.per_second for own, other in pairs]
-    lab.check(f"{case}: at least {LEAST_THROUGHPUT} of PgBouncer's throughput", statistics.median(rates) >= LEAST_THROUGHPUT, spread(rates))
-    if CASES[case] != "-C":
-        costs = [own.proxy / other.proxy for own, other in pairs]
-        lab.check(f"{case}: at most {MOST_CPU} times PgBouncer's CPU", statistics.median(costs) <= MOST_CPU, spread(costs))
+    costs = [own.proxy / other.proxy for own, other in pairs]
+    if least := load.least_throughput:
+        lab.check(f"{title}: at least {least} of PgBouncer's throughput", statistics.median(rates) >= least, spread(rates))
+    if most := load.most_cpu:
+        lab.check(f"{title}: at most {most} times PgBouncer's CPU", statistics.median(costs) <= most, spread(costs))
+    if not load.has_pool:
+        # Only PgBouncer keeps its server processes from one turn to the next.
+        return f"| {title} | | {spread(costs)} | |"
+    return f"| {title} | {spread(rates)} | {spread(costs)} | {spread([own.server / other.server for own, other in pairs])} |"
 
 
-async def measure(lab: Lab, is_quick: bool) -> None:
-    clients = 40 if is_quick else 200
-    each = 10 if is_quick else 150
-    async with running(lab) as servers:
+async def compare(servers: Streaming, load: Load, options: argparse.Namespace) -> list[str]:
+    clients, each, count = (40, 10, 1) if options.quick else (CLIENTS, load.each, TURNS * options.rounds)
+    rows = []
+    # Idle sessions keep our pool open between two turns, as PgBouncer's stays.
+    async with ours(servers, "leader", 1, load.has_pool) as (own, _), peer(servers, load.has_pool) as other, own.sessions(SIZE):
+        logins = {}
+        for side in (own, other):
+            await turn(servers, side, load.options, clients, each // 4)
+            # A turn of one transaction shows what the logins cost, which is taken off the other turns.
+            logins[side.name] = await turn(servers, side, load.options, clients, 1)
+        for protocol in (name for name in load.protocols if name in options.protocols):
+            turns: dict[str, list[Turn]] = {own.name: [], other.name: []}
+            for number in range(count):
+                for side in (other, own) if number % 2 else (own, other):
+                    measured = await turn(servers, side, (*load.options, f"-M{protocol}"), clients, each + 1)
+                    measured.proxy -= logins[side.name].proxy
+                    measured.server -= logins[side.name].server
+                    turns[side.name].append(measured)
+            rows.append(judge(servers.lab, f"{load.title}, {protocol}", load, turns, clients * each))
+    return rows
+
+
+async def measure(lab: Lab, options: argparse.Namespace) -> None:
+    # Without a pool, each side has a connection for every client, and those of the last turn may not have ended yet.
+    async with running(lab, max_connections=3 * CLIENTS + 2 * SIZE) as servers:
         await lab.run(programs.postgres() / "pgbench", "-i", "-h", servers.hosts[0], "-p", servers.sql, **LOGIN)
         await servers.replayed(servers.hosts[0])
-        # An idle session keeps our pool open between two turns, as PgBouncer's stays.
-        async with ours(servers, "leader", 1) as (own, _), peer(servers) as other, own.sessions(1):
-            for side in (own, other):
-                await turn(servers, side, CASES["simple"], clients, each)
-            for case, option in CASES.items():
-                sides = [side for side in (own, other) if side.prepares or case != "prepared"]
-                turns: dict[str, list[Turn]] = {side.name: [] for side in sides}
-                for _ in range(1 if is_quick else 3):
-                    for side in sides:
-                        turns[side.name].append(await turn(servers, side, option, clients, each // 10 if option == "-C" else each))
-                    sides.reverse()
-                judge(lab, case, turns)
+        rows = [row for name in options.loads for row in await compare(servers, LOADS[name], options)]
+    print("\n| ÷ PgBouncer | throughput | CPU of the proxy | CPU of the server |\n|---|---|---|---|", *rows, "", sep="\n")
