@@ -24,6 +24,9 @@ WRITES = 0.2
 CALM = 0.25
 #: How long writes may wait for a leader.
 HOLD = 8.0
+#: How long the register has no leader after a crash. Even a cluster without `leader` waits 2 s for an endpoint to restart, so a
+#: shorter failover would fail no write in the control either.
+PROMOTION = 4.0
 #: What reads are promised, in turns.
 LEVELS = ("eventual", "bounded", "session")
 #: How many clients those are whose sessions are kept.
@@ -113,8 +116,7 @@ class OfRegisters:
     async def kill(self):
         self.members.pop(self.leading).kill()
         died = time.monotonic()
-        # What notices a death takes its time.
-        await asyncio.sleep(1)
+        await asyncio.sleep(PROMOTION)
         await self.lead(await self.longest(None))
         return died
 
