@@ -3,15 +3,18 @@
 //! A connection that fails says nothing about the database: servers end idle sessions, and firewalls forget them. Only a new
 //! login does. But a slow connection is not given up before a new one works, because a server under load may have no room.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
+use std::task::Context;
 use std::time::Duration;
 
 use serde_json::Value;
+use tokio::io::{AsyncRead as _, ReadBuf};
 use tokio::time::timeout;
 
 use super::{DatabaseSettings, Engine, Failure, FailureKind, Location, mysql, postgres, redis};
 use crate::probe::{self, CheckOutcome};
 use bellwether_net::{Io, SocketAddress};
+use bellwether_remote::redis::HUNG_UP;
 
 /// Time limits of one question.
 #[derive(Debug, Clone, Copy)]
@@ -57,6 +60,7 @@ pub struct Connection {
     peer: SocketAddress,
     /// True if the next question may be for the position alone.
     is_brief: bool,
+    is_closed: bool,
 }
 
 enum Client {
@@ -126,6 +130,21 @@ impl Connection {
         timeout(limits.whole, test).await == Ok(Some(true))
     }
 
+    /// True once when the server has ended this idle connection. Until then, the task is woken when that happens.
+    pub fn has_just_closed(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.is_closed {
+            return false;
+        }
+        // These servers send something unasked only to say why they close.
+        let mut has_ended = |io: &mut Io| Pin::new(io).poll_read(cx, &mut ReadBuf::new(&mut [0])).is_ready();
+        self.is_closed = match &mut self.client {
+            Client::Redis(client) => has_ended(&mut client.0),
+            Client::Mysql(client) => has_ended(&mut client.wire.io),
+            Client::Postgres(client) => client.connection.poll_join_next(cx).is_ready(),
+        };
+        self.is_closed
+    }
+
     /// Address that was connected to.
     pub const fn peer(&self) -> &SocketAddress {
         &self.peer
@@ -150,10 +169,14 @@ impl Connection {
             client,
             peer,
             is_brief: false,
+            is_closed: false,
         })
     }
 
     async fn query(mut self) -> Result<(Self, Value), Failure> {
+        if self.is_closed {
+            return Err(Failure::broken(HUNG_UP));
+        }
         let is_brief = std::mem::take(&mut self.is_brief);
         let answer = match &mut self.client {
             Client::Postgres(client) if is_brief => client.query_position().await?,

@@ -16,7 +16,7 @@ const OF_MYSQL: &str = ", @@innodb_read_only AS engine_read_only, @@gtid_mode AS
     @@global.gtid_executed AS executed, @@server_uuid AS uuid";
 
 pub(super) struct Client {
-    wire: Wire,
+    pub(super) wire: Wire,
     /// Statement that lists all channels of replication.
     show_channels: &'static str,
     /// Further columns, unless the server lacks one of them.

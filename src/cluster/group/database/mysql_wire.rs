@@ -42,7 +42,7 @@ const ERROR: u8 = 0xff;
 pub(super) type Row = HashMap<String, String>;
 
 pub(crate) struct Wire {
-    io: Io,
+    pub(super) io: Io,
     codec: PacketCodec,
     received: BytesMut,
     answer_length: usize,

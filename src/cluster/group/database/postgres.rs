@@ -35,7 +35,7 @@ pub(super) struct Client {
     /// Parts of the question that fail, each with the words of the server.
     lacking: Vec<(&'static str, String)>,
     lacking_until: Instant,
-    connection: JoinSet<Result<(), tokio_postgres::Error>>,
+    pub(super) connection: JoinSet<Result<(), tokio_postgres::Error>>,
 }
 
 impl Client {

@@ -13,7 +13,7 @@ use bellwether_remote::redis::{HUNG_UP, Tls, text};
 
 const MAX_REPLY: usize = 256 << 10;
 
-pub(super) struct Client(Io);
+pub(super) struct Client(pub(super) Io);
 
 impl Client {
     pub(super) async fn log_in(mut io: Io, host: &str, settings: &DatabaseSettings) -> Result<Self, Failure> {
