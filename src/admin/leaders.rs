@@ -355,6 +355,10 @@ fn why(leadership: &Leadership, state: &GroupState, names: &MemberAddresses<'_>,
                 leads.unwrap_or_default()
             )
         }
+        GroupPhase::Conflict if view.all().filter(|(_, known)| known.role == Role::Leader).count() == 1 => {
+            "several members have claimed to be the leader (split brain), and nothing shows that the remaining one is right"
+                .to_owned()
+        }
         GroupPhase::Conflict => {
             "several members claim to be the leader in the same epoch (split brain)".to_owned()
         }

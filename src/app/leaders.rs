@@ -149,7 +149,7 @@ impl LeaderKeeper {
                     registries.take(&self, &leadership, databases.as_ref(), source, word);
                 }
                 asked = Databases::next(databases.as_mut()) => {
-                    if let Some(databases) = &mut databases {
+                    if let (Some(databases), Some(asked)) = (&mut databases, asked) {
                         self.control_cx.with(&self.cluster, |cluster, event_cx| {
                             databases.hear(&self, cluster, asked, event_cx);
                         });

@@ -198,7 +198,7 @@ fn text(group: &GroupView) -> String {
             text,
             "{title:<10}{:<width$}  {}",
             endpoint.address,
-            member(endpoint)
+            member(endpoint, group.phase == "conflict")
         );
     }
     _ = writeln!(
@@ -235,10 +235,12 @@ fn text(group: &GroupView) -> String {
     text
 }
 
-/// Role and position of a member.
-fn member(endpoint: &GroupMemberView) -> String {
+/// Role and position of a member. In a conflict, no claim is presented as better than another.
+fn member(endpoint: &GroupMemberView, is_conflict: bool) -> String {
     let mut line = endpoint.role.clone();
-    if endpoint.stale_claimant || endpoint.foreign {
+    if is_conflict && endpoint.role == "leader" && !endpoint.foreign {
+        line.push_str(" (disputed)");
+    } else if endpoint.stale_claimant || endpoint.foreign {
         let why = if endpoint.foreign {
             "of another cluster"
         } else {
@@ -290,6 +292,16 @@ fn span(seconds: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_conflict_labels_both_leaders_alike() {
+        for (is_stale, otherwise) in [(false, "leader"), (true, "leader (not believed)")] {
+            let view = json!({ "address": "a", "role": "leader", "stale_claimant": is_stale, "foreign": false, "said": [] });
+            let view = serde_json::from_value(view).unwrap();
+            assert_eq!(member(&view, true), "leader (disputed)");
+            assert_eq!(member(&view, false), otherwise);
+        }
+    }
 
     #[test]
     fn the_text_has_plain_words_for_those_of_the_api() {

@@ -2,9 +2,10 @@
 //! of it.
 //!
 //! This file sends the questions. [`results`] turns what comes back into one observation for each database, and [`publish`]
-//! passes that to the group.
+//! passes that to the group. [`past`] remembers the promotions and conflicts that decide between two primaries.
 
 mod applications;
+mod past;
 mod publish;
 mod report;
 mod results;
@@ -13,9 +14,10 @@ mod topology;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bellwether_core::group::Member;
+use bellwether_core::group::{GroupPhase, Member};
 use bellwether_core::status::SourceTrouble;
 use bellwether_core::{Moment, Prng};
 use serde_json::Value;
@@ -71,15 +73,28 @@ enum Answer {
 
 impl Databases {
     /// The databases of the current configuration; none if it has none.
-    pub(super) fn follow(known: Option<Self>, leadership: &Arc<Leadership>, rng: &mut Prng) -> Option<Self> {
-        let settings = leadership.sources.database()?;
-        let Some(mut known) = known.filter(|known| known.settings == *settings) else {
+    pub(super) fn follow(
+        mut known: Option<Self>,
+        leadership: &Arc<Leadership>,
+        rng: &mut Prng,
+    ) -> Option<Self> {
+        let Some(settings) = leadership.sources.database() else {
+            known?.leadership.group.set_disputed(&[]);
+            return None;
+        };
+        let Some(mut known) = known.take_if(|known| known.settings == *settings) else {
+            // A new password does not settle a conflict.
+            let (servers, last_key) = known
+                .map(|known| (known.servers, known.last_key))
+                .unwrap_or_default();
             return Some(Self {
                 leadership: Arc::clone(leadership),
                 settings: Arc::clone(settings),
                 rules: settings.engine.rules(),
-                servers: BTreeMap::new(),
-                last_key: 0,
+                servers: (servers.into_iter())
+                    .map(|(key, server)| (key, server.renewed()))
+                    .collect(),
+                last_key,
                 located: Vec::new(),
                 is_starting: !settings.has_patroni
                     && !leadership.settings.registry
@@ -121,18 +136,26 @@ impl Databases {
         next
     }
 
-    /// Waits for a result; for ever without databases.
-    pub(super) async fn next(databases: Option<&mut Self>) -> Asked {
-        if let Some(databases) = databases {
-            while let Some(ended) = databases.work.join_next().await {
-                match ended {
-                    Ok(asked) => return asked,
-                    // Its database would never be asked again.
-                    Err(_panic) => databases.servers.clear(),
-                }
+    /// Waits for a result; for ever without databases. Returns none if a probe has become due early.
+    pub(super) async fn next(databases: Option<&mut Self>) -> Option<Asked> {
+        match databases {
+            Some(databases) => std::future::poll_fn(|cx| databases.poll_next(cx)).await,
+            None => std::future::pending().await,
+        }
+    }
+
+    fn poll_next(&mut self, cx: &mut Context<'_>) -> Poll<Option<Asked>> {
+        while let Poll::Ready(Some(ended)) = self.work.poll_join_next(cx) {
+            match ended {
+                Ok(asked) => return Poll::Ready(Some(asked)),
+                // Its database would never be asked again.
+                Err(_panic) => self.servers.clear(),
             }
         }
-        std::future::pending().await
+        match self.servers.values_mut().any(|server| server.hurry_if_closed(cx)) {
+            true => Poll::Ready(None),
+            false => Poll::Pending,
+        }
     }
 
     /// Asks a member at once.
@@ -152,10 +175,11 @@ impl Databases {
     }
 
     pub(super) fn troubles(&self) -> impl Iterator<Item = SourceTrouble> {
-        let has_leader = self.leadership.group.snapshot().view.leader.is_some();
+        let view = Arc::clone(&self.leadership.group.snapshot().view);
+        let has_leader = view.incumbent.is_some() && view.phase != GroupPhase::Conflict;
         self.servers.values().filter_map(move |server| {
             let has_successor = has_leader && !self.is_incumbent(server);
-            server.trouble(self.settings.engine, has_successor)
+            server.trouble(self.settings.engine, has_successor, self.absent_rival(server))
         })
     }
 

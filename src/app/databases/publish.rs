@@ -8,8 +8,10 @@ use bellwether_core::group::observation::{Member, Observation, Role};
 use bellwether_core::group::{GroupEvent, GroupPhase, GroupState, OnConflict};
 
 use super::Databases;
+use super::past::Term;
 use super::server::{Behind, Server};
 use super::topology::{self, Others};
+use bellwether_cluster::group::MemberCondition;
 use bellwether_cluster::group::database::FailureKind;
 use bellwether_cluster::group::presets::Preset;
 
@@ -27,6 +29,11 @@ impl Databases {
         incumbent.is_some_and(|leader| Some(leader.member) == self.member(server))
     }
 
+    /// True if Patroni or a registry decides who leads.
+    pub(super) fn is_leader_named(&self) -> bool {
+        self.settings.has_patroni || self.leadership.settings.registry
+    }
+
     pub(super) fn publish(&mut self, now: Moment) {
         self.is_starting &= self.servers.is_empty() || self.heard().any(|is_heard| !is_heard);
         if self.is_starting {
@@ -34,13 +41,29 @@ impl Databases {
         }
         let keys: Vec<u64> = self.servers.keys().copied().collect();
         if self.leadership.group.take_acceptance() {
-            (self.servers.values_mut()).for_each(|server| server.may_lead |= server.behind.take().is_some());
+            for server in self.servers.values_mut() {
+                server.may_lead |= server.behind.take().is_some();
+                if server.answers_as_primary() {
+                    server.past.disputes.clear();
+                    server.turn.is_urgent = true;
+                }
+            }
+        }
+        for key in &keys {
+            self.record_term(*key);
+            self.record_source(*key);
         }
         for key in &keys {
             self.regroup(*key, now);
             self.compare(*key);
             self.give_up(*key, now);
         }
+        for key in &keys {
+            self.record_disputes(*key, now);
+        }
+        let disputed = (self.servers.values()).filter(|server| !server.past.disputes.is_empty());
+        let disputed: Vec<_> = disputed.filter_map(|server| self.member(server)).collect();
+        self.leadership.group.set_disputed(&disputed);
         let unrivalled = self.unrivalled_until(now);
         self.leadership.group.set_unrivalled(unrivalled);
         let is_stalled = self.waits_out_stalls
@@ -57,9 +80,11 @@ impl Databases {
         }
         for server in self.servers.values() {
             if let Some(member) = self.member(server) {
-                self.leadership
-                    .group
-                    .set_condition(member, server.condition(self.settings.has_patroni));
+                let condition = match self.absent_rival(server) {
+                    Some(_) => MemberCondition::Behind,
+                    None => server.condition(self.settings.has_patroni),
+                };
+                self.leadership.group.set_condition(member, condition);
             }
         }
         self.servers.values_mut().for_each(|server| server.news = None);
@@ -137,7 +162,7 @@ impl Databases {
     }
 
     /// The other members.
-    fn rivals(&self, key: u64) -> impl Iterator<Item = &Server> + Clone {
+    pub(super) fn rivals(&self, key: u64) -> impl Iterator<Item = &Server> + Clone {
         self.others(key)
             .filter(move |other| !other.is_same(&self.servers[&key]))
     }
@@ -146,8 +171,9 @@ impl Databases {
     /// names the leader knows better.
     fn compare(&mut self, key: u64) {
         let server = &self.servers[&key];
-        let is_named = self.settings.has_patroni || self.leadership.settings.registry;
-        let is_new = server.news.as_ref().is_some_and(Observation::is_claim) && !server.may_lead && !is_named;
+        let is_new = server.news.as_ref().is_some_and(Observation::is_claim)
+            && !server.may_lead
+            && !self.is_leader_named();
         let Some(own) = server.report.as_ref().filter(|_| is_new) else {
             return;
         };
@@ -160,8 +186,9 @@ impl Databases {
         let is_replaced = matches!(&server.behind, Some(Behind::Successor(name)) if !rivals().any(|other| {
             other.location.to_string() == *name && other.current().is_some_and(|report| others.follows(report, own))
         }));
-        if is_replaced || rivals().any(Server::is_contender) {
-            let successor = self.successor_of(key, &others);
+        let is_handed_back = server.is_replaced() && !is_replaced;
+        let successor = self.successor_of(key, &others);
+        if is_replaced || (successor.is_some() && !is_handed_back) || rivals().any(Server::is_contender) {
             if let Some(server) = self.servers.get_mut(&key)
                 && let (Some(successor), Some(said)) = (successor, &mut server.news)
             {
@@ -214,17 +241,18 @@ impl Databases {
         if let Some(Behind::Successor(successor)) = &server.behind {
             return Some(successor.clone());
         }
-        let member = self.member(server)?;
-        let was_replaced = !self.is_incumbent(server)
-            && (self.leadership.group)
-                .with(|state| state.history().any(|change| change.from == Some(member)));
+        // A successor that is down still has its data, which only an operator may give up, by making this server writable.
+        let has_replaced = |other: &Server| {
+            server.past.term == Term::Replaced
+                && self.is_incumbent(other)
+                && (other.is_contender() || (other.is_gone() && !server.past.was_replica))
+        };
         let is_ahead = |other: &Server| {
             (other.current())
                 .is_some_and(|report| others.is_ahead(report, own) && report.has_replicated_all_of(own))
         };
-        let mut primaries = self.rivals(key).filter(|other| other.is_contender());
-        let successor =
-            primaries.find(|other| (was_replaced && self.is_incumbent(other)) || is_ahead(other))?;
+        let successor = (self.rivals(key))
+            .find(|other| has_replaced(other) || (other.is_contender() && is_ahead(other)))?;
         Some(successor.location.to_string())
     }
 

@@ -216,6 +216,21 @@ impl Report {
         (applied.zip(other.said.position.as_ref())).is_some_and(|(applied, theirs)| applied.covers(theirs))
     }
 
+    /// True if GTIDs prove that it has every write of another primary.
+    pub(super) fn has_all_transactions_of(&self, other: &Self) -> bool {
+        let has_gtids = |report: &Self| report.facts.server_id.is_some() && report.said.position.is_some();
+        has_gtids(self) && has_gtids(other) && self.covers(other) && self.has_replicated_all_of(other)
+    }
+
+    /// True if the position of a promoted replica shows writes that did not come from its `source`.
+    pub(super) fn has_written_since_leaving(&self, source: &Self) -> bool {
+        match (&self.said.position, self.facts.forked_at, &self.facts.applied) {
+            (Some(position), Some(fork), _) => !Position::U64(fork).covers(position),
+            (Some(_), None, Some(_)) => !self.has_replicated_all_of(self),
+            _ => !source.covers(self),
+        }
+    }
+
     /// True for a replica with writes of a former primary that this one lacks, and whose numbers it gives out again. The replica
     /// may report a sound link all the same.
     pub(super) fn has_inherited_more_than(&self, primary: &Self) -> bool {

@@ -184,14 +184,20 @@ impl Databases {
         let awaits_turn = report.said.is_claim()
             && report.said.epoch.is_none()
             && !self.leadership.settings.registry
+            && server.past.disputes.is_empty()
             && rest().any(|other| other.is_gone() && other.leads(now));
         match (server.report.as_ref()).filter(|before| before.facts.instance == report.facts.instance) {
             Some(before) => report.keep_later_timeline(before),
-            None => (server.link, server.may_lead) = (Link::Unknown, false),
+            None => {
+                (server.link, server.may_lead) = (Link::Unknown, false);
+                server.past.forget_replication();
+            }
         }
         if !report.is_primary {
             (server.may_lead, server.behind) = (false, None);
             server.has_followed |= report.facts.is_linked;
+            server.past.was_replica = true;
+            server.past.disputes.clear();
         } else if leader.is_some() && self.member(&server) == leader {
             server.has_followed = false;
         }
@@ -221,6 +227,11 @@ impl Databases {
             && server.report.as_ref().is_some_and(has_gone_back)
         {
             self.detach_replicas_ahead_of(&report, now);
+        }
+        if server.steps_down_with(&report) {
+            for other in self.servers.values_mut() {
+                other.past.disputes.remove(&key);
+            }
         }
         server.news = Some(report.said.clone());
         server.report = Some(report);
@@ -299,6 +310,16 @@ impl Databases {
 }
 
 impl Server {
+    /// True if its next report shows that somebody has demoted it. A server that is merely read-only after a restart may have crashed.
+    fn steps_down_with(&self, report: &Report) -> bool {
+        let has_kept_running = self.report.as_ref().is_some_and(|before| {
+            before.is_primary
+                && before.said.role != Role::Reserved
+                && before.facts.instance == report.facts.instance
+        });
+        !report.is_primary && (has_kept_running || report.facts.is_linked)
+    }
+
     /// Gives up the kept connection in a `smart` shutdown. A primary goes on serving its other sessions, so it is not down yet.
     fn mind_shutdown<T>(&mut self, answer: Result<T, Failure>, sent_at: Moment) -> Result<T, Failure> {
         let is_smart = match (self.shutdown, &answer) {

@@ -1,11 +1,13 @@
 //! One database: when it is asked, and what follows from its failures.
 
+use std::task::Context;
 use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::group::observation::{Member, Observation, ObservationSource, Role};
 use bellwether_core::status::SourceTrouble;
 
+use super::past::{Past, Term};
 use super::report::Report;
 use super::topology::{Link, remedy_for_detached};
 use crate::leaders::not_understood;
@@ -100,6 +102,7 @@ pub(super) struct Server {
     pub(super) behind: Option<Behind>,
     /// True if it has replicated from another member since it last led. If it then becomes a primary, it has been promoted.
     pub(super) has_followed: bool,
+    pub(super) past: Past,
     /// Observation that the group has yet to get, and whether its applications were unreachable at that time.
     pub(super) news: Option<Observation>,
     pub(super) is_unreachable: bool,
@@ -150,8 +153,18 @@ impl Server {
             may_lead: false,
             behind: None,
             has_followed: false,
+            past: Past::default(),
             news: None,
             is_unreachable: false,
+        }
+    }
+
+    /// The same server for other settings, under which it has yet to be probed.
+    pub(super) fn renewed(self) -> Self {
+        Self {
+            has_followed: self.has_followed,
+            past: self.past,
+            ..Self::new(self.location, self.stretch)
         }
     }
 
@@ -162,6 +175,17 @@ impl Server {
             false => self.failure.is_some(),
         };
         self.report.is_some() || has_failed
+    }
+
+    /// Brings the next probe forward if the database has closed the kept connection. That is the first sign of a crash, because the
+    /// applications in front of it still accept requests, only to fail them.
+    pub(super) fn hurry_if_closed(&mut self, cx: &mut Context<'_>) -> bool {
+        let has_closed = (self.connection.as_mut()).is_some_and(|kept| kept.has_just_closed(cx));
+        if has_closed {
+            self.turn.is_urgent = true;
+            self.turn.not_before = self.turn.sent_at.unwrap_or_default().plus(CONNECT_GAP);
+        }
+        has_closed
     }
 
     pub(super) fn failing_for(&self, now: Moment) -> Duration {
@@ -185,6 +209,10 @@ impl Server {
     /// True if it is a primary that could get the writes, which one with a known successor cannot.
     pub(super) fn is_contender(&self) -> bool {
         self.current().is_some_and(|report| report.is_primary) && !self.is_replaced()
+    }
+
+    pub(super) fn answers_as_primary(&self) -> bool {
+        self.is_contender() && self.failure.is_none()
     }
 
     pub(super) const fn is_replaced(&self) -> bool {
@@ -268,6 +296,7 @@ impl Server {
             report.facts.instance = None;
         }
         (self.connected_at, self.may_lead) = (None, false);
+        self.past.forget_replication();
         self.news = Some(said);
     }
 
@@ -282,21 +311,43 @@ impl Server {
         }
     }
 
-    /// `has_successor` is true if another member leads.
-    pub(super) fn trouble(&self, engine: Engine, has_successor: bool) -> Option<SourceTrouble> {
+    /// `has_successor` is true if another member is the present or last leader.
+    pub(super) fn trouble(
+        &self,
+        engine: Engine,
+        has_successor: bool,
+        absent_rival: Option<&Self>,
+    ) -> Option<SourceTrouble> {
         let name = || self.location.to_string();
         if let Some((failure, _)) = &self.failure {
-            let was_primary = self.report.as_ref().is_some_and(|report| report.is_primary);
-            let remedy = match was_primary && has_successor && self.is_gone() {
-                true => {
+            let may_have_led = match &self.report {
+                Some(report) => report.is_primary && self.is_gone(),
+                None => failure.what.starts_with("is down"),
+            };
+            let remedy = match (may_have_led && has_successor, self.past.term) {
+                (true, Term::Replaced) => {
                     "Another server has replaced this primary. Keep it stopped until you have rebuilt it as a replica, \
                      because it would otherwise accept writes too."
                 }
-                false => failure.remedy,
+                (true, _) => {
+                    "Another server is the primary, so start this one only as a replica. If it was a primary before, first \
+                     check whether it has writes that the other lacks."
+                }
+                (false, _) => failure.remedy,
             };
             return Some(SourceTrouble::new(&name(), &failure.what, remedy));
         }
         let trouble = |what: &str, remedy| Some(SourceTrouble::new(&name(), what, remedy));
+        if let Some(rival) = absent_rival {
+            return trouble(
+                &format!(
+                    "is still in conflict with {}, which was a primary too and may have writes that this server lacks",
+                    rival.location
+                ),
+                "To keep the other server's data, bring it back as a primary and demote this one. To give up that data \
+                 and send writes here, run `bellwether leader CLUSTER accept-epoch`.",
+            );
+        }
         let lacks = self
             .report
             .as_ref()

@@ -209,6 +209,11 @@ impl Group {
         }
     }
 
+    /// Applies [`GroupState::set_disputed`].
+    pub fn set_disputed(&self, members: &[Member]) {
+        self.state.lock().core.set_disputed(members);
+    }
+
     /// Applies [`GroupState::set_unrivalled`].
     pub fn set_unrivalled(&self, until: Moment) {
         self.state.lock().core.set_unrivalled(until);

@@ -64,8 +64,10 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
             "Check that the members, or the registry that names the leader, are running and can be \
                 reached from this machine.",
         ),
-        GroupPhase::Conflict => new("leader_conflict", format!("{name} has more than one leader"))
-            .you("Find out which member has the latest data, and stop or demote the others."),
+        GroupPhase::Conflict => new("leader_conflict", format!("{name} has more than one leader")).you(
+            "Find out which member has the latest data, and stop or demote the others. If the conflict \
+                remains after you have stopped them, confirm your choice with `accept-epoch`.",
+        ),
         GroupPhase::Fenced => new("fenced", format!("The epoch of {name} has gone backwards"))
             .you(accept)
             .command(&["leader", name, "accept-epoch"]),

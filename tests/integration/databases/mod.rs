@@ -1,5 +1,6 @@
 //! Presets that ask the databases themselves, with real servers.
 
+mod conflicts;
 mod doubts;
 mod instances;
 mod mysql;

@@ -197,6 +197,9 @@ async fn a_new_proxy_prefers_one_of_two_primaries_only_if_it_has_replicated_all_
     let second = proxy(&config).await;
     phase_is(&second, "conflict").await;
     assert_eq!(write(&first, "").await.text(), "new");
+
+    drop(new);
+    super::conflicts::stays_in_conflict(&second).await;
 }
 
 #[tokio::test]

@@ -113,6 +113,23 @@ async fn without_a_primary_a_read_waits_for_a_write_that_the_replica_lacks() {
 }
 
 #[tokio::test]
+async fn a_crash_is_noticed_before_the_next_probe_but_a_closed_connection_is_no_crash() {
+    let ([mut primary, _replica], [a, b]) = pair().await;
+    let site = Site::new(&[("a", a), ("b", b)]);
+    let config = site.config(EVENTUAL, "preset: redis, max_age: 1h, hold: off");
+    let proxy = proxy(&config.replace("interval: 100ms", "interval: 10m")).await;
+    phase_is(&proxy, "steady").await;
+    primary.ask(&["client", "kill", "type", "normal"]);
+    eventually("the proxy has logged in again", || {
+        primary.ask(&["client", "list"]).contains("cmd=info")
+    })
+    .await;
+    assert_eq!(write(&proxy, "").await.text(), "a");
+    primary.kill();
+    phase_is(&proxy, "no_leader").await;
+}
+
+#[tokio::test]
 async fn a_former_primary_that_returns_writable_gets_no_writes_even_when_its_successor_fails() {
     let ([mut primary, mut replica], [a, b]) = pair().await;
     let site = Site::new(&[("a", a), ("b", b)]);
@@ -144,6 +161,9 @@ async fn a_former_primary_that_returns_writable_gets_no_writes_even_when_its_suc
     explains(&witness, "is down").await;
     asked_again(&witness).await;
     write(&witness, "").await.is_refusal(503, "no_leader");
+    for proxy in [&newcomer, &strict] {
+        super::conflicts::stays_in_conflict(proxy).await;
+    }
 
     // Making the successor a replica of the former primary hands the lead back.
     primary.ask(&["config", "set", "repl-diskless-sync", "no"]);
@@ -156,6 +176,7 @@ async fn a_former_primary_that_returns_writable_gets_no_writes_even_when_its_suc
         &a.port().to_string(),
     ])
     .await;
-    phase_is(&witness, "steady").await;
-    assert_eq!(write(&witness, "").await.text(), "a");
+    for proxy in [&witness, &newcomer, &strict] {
+        super::conflicts::writes_go_to(proxy, "a").await;
+    }
 }

@@ -15,7 +15,8 @@
 //!   do not. A claim without an epoch is below any with one. A member that claims less than the highest is a *stale
 //!   claimant* until there is a newer report about it.
 //! - **Deposition.** A higher claim deposes the leader at once, without waiting for the leader's own report.
-//! - **Conflict.** Two claims of the same epoch are a conflict, unless a registry decides.
+//! - **Conflict.** Two claims of the same epoch are a conflict, unless a registry decides. The caller can make it outlast
+//!   one of the claims ([`GroupState::set_disputed`]).
 //! - **Durability.** A higher epoch is durable before it is first acted on ([`Effect::Persist`],
 //!   [`GroupEvent::Persisted`]), and it is learned from authenticated tokens too. Nothing unauthenticated raises it.
 //! - **Regression.** If the registry or its leader goes back behind the highest epoch, or to another cluster, the group
@@ -366,6 +367,7 @@ struct MemberEvidence {
     unreachable: Option<Moment>,
     refused: Option<Moment>,
     foreign: bool,
+    is_disputed: bool,
 }
 
 /// A position and the time of its report.
@@ -543,6 +545,13 @@ impl GroupState {
     /// Lets the claims of the present or last leader hold `until` then, from the next event on.
     pub const fn set_unrivalled(&mut self, until: Moment) {
         self.unrivalled = until;
+    }
+
+    /// Names the members whose claims are a conflict even without a second claim, from the next event on.
+    pub fn set_disputed(&mut self, members: &[Member]) {
+        for (place, known) in self.members.iter_mut().enumerate() {
+            known.is_disputed = members.contains(&Member(place as u16));
+        }
     }
 
     /// Time that a member has lately taken to get a write of the leader.
@@ -1016,8 +1025,10 @@ impl GroupState {
         let finding = self.find(settings, now);
         let phase = match finding {
             _ if self.fence.is_some() => GroupPhase::Fenced,
-            LeaderFinding::Claim(claim) => self.follow(settings, claim, now, effects),
-            LeaderFinding::Conflict => {
+            LeaderFinding::Claim(claim) if !self.members[claim.member.index()].is_disputed => {
+                self.follow(settings, claim, now, effects)
+            }
+            LeaderFinding::Claim(_) | LeaderFinding::Conflict => {
                 self.keep_incumbent(settings, now);
                 GroupPhase::Conflict
             }

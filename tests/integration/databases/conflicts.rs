@@ -1,0 +1,158 @@
+//! Two primaries without epochs, of which one goes down.
+
+use rustix::process::Signal;
+
+use super::redis::pair;
+use super::{EVENTUAL, Site, asked_again, explains, reads_go_to};
+use crate::support::client::get;
+use crate::support::group::{group, phase_is, write};
+use crate::support::proxy::{Proxy, proxy};
+use crate::support::redis::{Redis, free};
+
+const REDIS: &str = "preset: redis, hold: 1s";
+
+/// Two primaries, each with a write that the other lacks.
+async fn diverged() -> ([Redis; 2], Site) {
+    let (a, b) = (free(), free());
+    let servers = [Redis::at(a).await, Redis::at(b).await];
+    servers[0].ask(&["set", "a", "1"]);
+    servers[1].ask(&["set", "b", "1"]);
+    (servers, Site::new(&[("a", a), ("b", b)]))
+}
+
+pub(super) async fn stays_in_conflict(proxy: &Proxy) {
+    explains(proxy, "is still in conflict").await;
+    asked_again(proxy).await;
+    write(proxy, "").await.is_refusal(503, "leader_conflict");
+}
+
+pub(super) async fn writes_go_to(proxy: &Proxy, name: &str) {
+    phase_is(proxy, "steady").await;
+    assert_eq!(write(proxy, "").await.text(), name);
+}
+
+async fn accept(proxy: &Proxy) {
+    let answer = proxy.admin_post("/api/v1/leaders/app/accept-epoch", "{}").await;
+    assert_eq!(answer.status, 200);
+}
+
+#[tokio::test]
+async fn a_crash_does_not_settle_a_conflict_but_a_demotion_does() {
+    let ([mut old, mut new], site) = diverged().await;
+    old.kill();
+    let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
+    writes_go_to(&proxy, "b").await;
+    explains(&proxy, "only as a replica").await;
+    old.start_again().await;
+    phase_is(&proxy, "conflict").await;
+
+    new.kill();
+    stays_in_conflict(&proxy).await;
+    assert_eq!(get(proxy.web(), "/").await.text(), "a");
+    new.start_again().await;
+    explains(&proxy, "several members claim").await;
+    assert!(!group(&proxy).await["why"].to_string().contains("former"));
+
+    old.ask(&["replicaof", "127.0.0.1", &free().port().to_string()]);
+    writes_go_to(&proxy, "b").await;
+}
+
+#[tokio::test]
+async fn a_conflict_outlasts_a_freeze_and_a_new_login_until_the_operator_accepts_the_survivor() {
+    let ([a, b], site) = diverged().await;
+    let leader = "preset: redis, timeout: 250ms, max_age: 2s";
+    let proxy = proxy(&site.config(EVENTUAL, leader)).await;
+    phase_is(&proxy, "conflict").await;
+    b.signal(Signal::STOP);
+    tokio::time::sleep(std::time::Duration::from_secs(3)).await;
+    stays_in_conflict(&proxy).await;
+
+    drop(b);
+    a.ask(&["acl", "setuser", "watcher", "on", ">secret", "+info"]);
+    let leader = format!("{leader}, user: watcher, password: secret");
+    proxy.reload(&site.config(EVENTUAL, &leader)).await;
+    asked_again(&proxy).await;
+    stays_in_conflict(&proxy).await;
+    accept(&proxy).await;
+    writes_go_to(&proxy, "a").await;
+}
+
+#[tokio::test]
+async fn removing_a_server_from_the_cluster_settles_its_conflict() {
+    let ([_a, b], mut site) = diverged().await;
+    let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
+    phase_is(&proxy, "conflict").await;
+    drop(b);
+    stays_in_conflict(&proxy).await;
+    site.0.pop();
+    proxy.reload(&site.config(EVENTUAL, REDIS)).await;
+    writes_go_to(&proxy, "a").await;
+}
+
+#[tokio::test]
+async fn stopping_a_promoted_replica_returns_the_writes_only_if_it_has_none_of_its_own() {
+    for has_written in [false, true] {
+        let ([_primary, replica], [a, b]) = pair().await;
+        let site = Site::new(&[("a", a), ("b", b)]);
+        let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
+        writes_go_to(&proxy, "a").await;
+        replica.ask(&["replicaof", "no", "one"]);
+        phase_is(&proxy, "conflict").await;
+        if has_written {
+            replica.ask(&["set", "b", "1"]);
+            asked_again(&proxy).await;
+        }
+        drop(replica);
+        match has_written {
+            true => stays_in_conflict(&proxy).await,
+            false => writes_go_to(&proxy, "a").await,
+        }
+    }
+}
+
+#[tokio::test]
+async fn keep_current_keeps_its_leader_but_does_not_fail_over_to_the_rival() {
+    let ([mut a, b], site) = diverged().await;
+    a.kill();
+    let proxy = proxy(&site.config(EVENTUAL, "preset: redis, on_conflict: keep_current")).await;
+    writes_go_to(&proxy, "b").await;
+    a.start_again().await;
+    asked_again(&proxy).await;
+    writes_go_to(&proxy, "b").await;
+    drop(b);
+    stays_in_conflict(&proxy).await;
+}
+
+#[tokio::test]
+async fn a_crashed_leader_is_no_former_primary_unless_a_replica_was_promoted() {
+    let ([mut old, mut new], site) = diverged().await;
+    old.kill();
+    let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
+    writes_go_to(&proxy, "b").await;
+    new.kill();
+    phase_is(&proxy, "no_leader").await;
+    old.start_again().await;
+    writes_go_to(&proxy, "a").await;
+    new.start_again().await;
+    phase_is(&proxy, "conflict").await;
+}
+
+#[tokio::test]
+async fn a_former_primary_that_returns_after_its_successor_has_crashed_gets_no_writes() {
+    let ([mut old, new], [a, b]) = pair().await;
+    let site = Site::new(&[("a", a), ("b", b)]);
+    let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
+    writes_go_to(&proxy, "a").await;
+    reads_go_to(&proxy, "/", "b").await;
+    old.kill();
+    phase_is(&proxy, "no_leader").await;
+    new.ask(&["replicaof", "no", "one"]);
+    writes_go_to(&proxy, "b").await;
+    drop(new);
+    phase_is(&proxy, "no_leader").await;
+    old.start_again().await;
+    explains(&proxy, "is a former primary").await;
+    write(&proxy, "").await.is_refusal(503, "no_leader");
+    accept(&proxy).await;
+    writes_go_to(&proxy, "a").await;
+}
