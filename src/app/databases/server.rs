@@ -341,7 +341,7 @@ impl Server {
         if let Some(rival) = absent_rival {
             return trouble(
                 &format!(
-                    "is still in conflict with {}, which was a primary too and may have writes that this server lacks",
+                    "is still in conflict with {}: that server was a primary too, and may have writes that this one lacks",
                     rival.location
                 ),
                 "To keep the other server's data, bring it back as a primary and demote this one. To give up that data \
