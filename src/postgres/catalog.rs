@@ -10,7 +10,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::code_check::{CodeCheck, hash_of};
 use crate::effects::{
-    DEFINES, DERIVED, DIFFERS, Effects, HIDDEN, HIDES, SETS, SETS_ANY, SETS_LOCALLY, TIMED, UNKNOWN, VOLATILE,
+    CALLS, DEFINES, DERIVED, DIFFERS, Effects, FOLDS, HIDDEN, HIDES, READS_ANY, READS_SETTINGS, SETS,
+    SETS_ANY, SETS_LOCALLY, TIMED, UNKNOWN, UNREADABLE, VOLATILE,
 };
 use crate::sql::{self, Name, Traits};
 
@@ -52,6 +53,8 @@ pub struct Catalog {
     pub(crate) settings: BTreeSet<Name>,
     /// Settings for which a role or the database has a default. Logins at different times may differ in them.
     pub(crate) defaults: BTreeSet<Name>,
+    /// Settings that definitions reset.
+    pub(crate) resets: Vec<Name>,
     logins: u64,
     /// Hash of the names that may leave something which no reset removes, and of what `check` compares.
     hidden: u64,
@@ -104,7 +107,9 @@ impl Catalog {
                     for name in sql::names(code) {
                         users.entry(name).or_default().push(index);
                     }
-                    for name in Traits::of_code(code, &catalog).settings {
+                    let traits = Traits::of_code(code, &catalog);
+                    catalog.resets.extend(traits.resets().iter().cloned());
+                    for name in traits.settings {
                         if name.contains(&b'.')
                             && !fixed.contains(&&*name)
                             && catalog.settings.len() < MAX_SETTINGS
@@ -116,6 +121,8 @@ impl Catalog {
                 }
             }
         }
+        catalog.resets.sort_unstable();
+        catalog.resets.dedup();
         let defined: Vec<usize> = due.iter().copied().collect();
         // Marks only grow, so this ends.
         while let Some(index) = due.pop_first() {
@@ -147,6 +154,20 @@ impl Catalog {
         self.logins
     }
 
+    /// True if the database has an extension that may keep data for a session, which no reset removes.
+    pub(crate) const fn keeps_session_data(&self) -> bool {
+        self.check.is_some()
+    }
+
+    /// Effects of code whose text the proxy does not see. The server can be asked for them, unless it has called such an extension.
+    pub(crate) const fn unreadable(&self) -> Effects {
+        if self.keeps_session_data() {
+            HIDDEN
+        } else {
+            UNREADABLE
+        }
+    }
+
     /// Effects of a definition, and those of a write to it.
     fn judge(&self, nature: &str, code: &str) -> (Effects, Effects) {
         let traits = Traits::of_code(code, self);
@@ -164,7 +185,15 @@ impl Catalog {
         }
         let effects = match nature {
             "plain" => effects,
-            "immutable" => effects & !(DIFFERS | VOLATILE) | DERIVED,
+            "code" => CALLS,
+            // The planner replaces such a call with its result, even if that depends on the session.
+            "immutable"
+                if traits.has(READS_SETTINGS | READS_ANY | DIFFERS | VOLATILE | TIMED)
+                    || names_role(code) =>
+            {
+                effects & !(DIFFERS | VOLATILE) | DERIVED | FOLDS
+            }
+            "immutable" => effects | DERIVED,
             "derived" => effects | DERIVED,
             "volatile" => effects | DERIVED | VOLATILE,
             "differs" => effects | DIFFERS,
@@ -229,4 +258,13 @@ impl Catalog {
             .filter(|(name, _)| text.starts_with(name) || (name == "<>" && text.starts_with("!=")));
         found.fold(0, |all, (_, effects)| all | effects)
     }
+}
+
+fn names_role(code: &str) -> bool {
+    sql::names(code).iter().any(|name| {
+        matches!(
+            &**name,
+            b"current_user" | b"current_role" | b"session_user" | b"user"
+        )
+    })
 }

@@ -42,6 +42,7 @@ union all select kind, proname::text, case
         when is_readable then prosrc
         when not is_compiled and provolatile = 's' then 'current_setting()' end)
 from functions
+union all select distinct kind, proname::text, 'code', '' from functions where not is_compiled
 union all select 'word', relname::text, 'differs', '' from relations where relkind in ('S', 'f') or relpersistence = 'u'
 -- A tree names all that is called, casts included, and needs no lock. Only the names of settings need the text.
 union all select kind, name::text, nature, concat_ws(' ',

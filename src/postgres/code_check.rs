@@ -1,7 +1,7 @@
-//! The check in every handover that a database still has the code that its catalog describes.
+//! The check that a database still has the code that its catalog describes.
 //!
-//! No reset removes what an extension keeps for a session, such as a connection of dblink. A function that was replaced past the
-//! proxy may have left that unseen. So a database with such an extension has all its code compared, and any other its extensions.
+//! No reset removes what an extension keeps for a session, such as a connection of dblink, and a function that was replaced directly
+//! on the server may have left that unnoticed. So in a database with such an extension, the check follows every write or call.
 
 /// The statement fails with this code if something has changed.
 pub(crate) const CHANGED: &[u8] = b"22P02";
@@ -36,25 +36,15 @@ pub(crate) struct CodeCheck {
 }
 
 impl CodeCheck {
-    /// From the value of `hash_of!(needed)`.
+    /// Takes the value of `hash_of!(needed)`. A database without such an extension needs no check.
     pub(crate) fn new(value: &str) -> Option<Self> {
         // A cast is the cheapest way to an error, and puts its text into the server's log.
         const LOGGED: &str = "bellwether replaces this connection, because code has changed";
-        let is_numeric = |known: &str| {
-            known
-                .bytes()
-                .all(|byte| matches!(byte, b'0'..=b'9' | b',' | b'-'))
-        };
-        let statement = match value.split_once(' ').filter(|(_, known)| is_numeric(known))? {
-            ("code", known) => format!(
-                "select (case {} when {known} then '0' else '{LOGGED}' end)::int",
-                hash_of!(code)
-            ),
-            // A filter costs the server half as much as an aggregate.
-            (_, known) => format!(
-                "select pg_catalog.textcat('{LOGGED}: ', extname)::int from pg_catalog.pg_extension where xmin <> all ('{{{known}}}')"
-            ),
-        };
+        let known: i64 = value.strip_prefix("code ")?.parse().ok()?;
+        let statement = format!(
+            "select (case {} when {known} then '0' else '{LOGGED}' end)::int",
+            hash_of!(code)
+        );
         Some(Self { statement })
     }
 }

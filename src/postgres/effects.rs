@@ -1,6 +1,6 @@
 //! What a statement, a function or a relation may do or need, as bits.
 
-pub(crate) type Effects = u32;
+pub(crate) type Effects = u64;
 
 // Parts of a session that may change. The server can be asked for each by itself.
 
@@ -61,9 +61,23 @@ pub(crate) const WANTS_PRIMARY: Effects = 1 << 29;
 pub(crate) const WANTS_REPLICA: Effects = 1 << 30;
 /// Sees the prepared statements of its session.
 pub(crate) const LISTS: Effects = 1 << 31;
+/// Runs user-defined code, which may have been replaced since the catalog was loaded.
+pub(crate) const CALLS: Effects = 1 << 32;
+/// Its plan may contain a value that depends on the session or the moment, such as `'today'::date`.
+pub(crate) const FOLDS: Effects = 1 << 33;
+/// Changes a setting that affects how statements are parsed or planned, and that the server does not track for cached plans.
+pub(crate) const REPARSES: Effects = 1 << 34;
+/// Calls `set_config` with parameters, so its effects are only known once it is bound.
+pub(crate) const BINDS_SETTINGS: Effects = 1 << 35;
+/// Creates a temporary table that ends with its transaction.
+pub(crate) const TRANSIENT: Effects = 1 << 36;
+/// Resets a setting and may use it before the proxy can send anything else.
+pub(crate) const RESETS_MIDWAY: Effects = 1 << 37;
 
+/// May do anything that an inspection can find.
+pub(crate) const UNREADABLE: Effects = PARTS | UNSYNCS | WRITES;
 /// May do anything to its session.
-pub(crate) const HIDDEN: Effects = PARTS | HIDES | UNSYNCS | WRITES;
+pub(crate) const HIDDEN: Effects = UNREADABLE | HIDES;
 pub(crate) const CHANGES_SESSION: Effects = PARTS | releases(PARTS) | HIDES | SETS_LOCALLY;
 /// Needs the primary, whatever its comment says.
 pub(crate) const NEVER_ON_REPLICA: Effects = CHANGES_SESSION | WRITES | RECALLS | WANTS_PRIMARY;

@@ -40,6 +40,11 @@ impl Report {
         "the primary has not told the proxy the settings of this transaction",
         "The statement has not been executed. Repeat the transaction; the server's log has the cause.",
     );
+    pub(crate) const NOT_RESET: Self = Self::fixed(
+        "0A000",
+        "the proxy cannot return a setting to its value from the connection options in the middle of this statement",
+        "The statement has not been executed. Connect again, and send RESET as a statement of its own.",
+    );
     pub(crate) const REPLICA_LOST: Self = Self::fixed(
         "40001",
         "the replica was lost in the middle of the result",

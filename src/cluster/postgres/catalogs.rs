@@ -1,6 +1,7 @@
 //! The catalog of each database that is in use, loaded again after DDL and every few seconds.
 //!
-//! No connection is kept for that, because it would block `DROP DATABASE`. While none can be opened, the last catalog is kept.
+//! A database in which nothing has been written is left alone, because its catalog cannot have changed. While no connection can be
+//! opened, the last catalog is kept.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -13,7 +14,8 @@ use bellwether_core::status::PostgresTrouble;
 use bellwether_postgres::Catalog;
 use parking_lot::Mutex;
 
-use super::{is_outage, within};
+use super::catalog_connection::CatalogConnection;
+use super::{QUESTION, is_outage, within};
 use crate::Cluster;
 use crate::group::database::{Failure, FailureKind, PostgresConnection};
 use bellwether_net::wheel::Wheel;
@@ -23,7 +25,9 @@ const TIME_LIMIT: Duration = Duration::from_secs(30);
 /// Pauses in multiples of the time that a load takes, so that a large catalog does not occupy the primary.
 const USUAL_PAUSE: u32 = 20;
 const PAUSE_AFTER_DDL: u32 = 3;
-/// Until the catalog changes. Temporary tables with random names would otherwise have it loaded without end.
+/// The server's statistics can lag, so they stand in for a load only for this long.
+const WHILE_UNCHANGED: Duration = Duration::from_mins(1);
+/// Sets of unknown names that are remembered. The oldest are looked up again when they are next used.
 const MAX_LOOKUPS: usize = 256;
 
 #[derive(Default)]
@@ -39,6 +43,7 @@ pub struct SharedCatalog {
     /// Unknown names for the next load.
     wanted: Mutex<Vec<u64>>,
     needs_room: AtomicBool,
+    connection: CatalogConnection,
     loading: Arc<tokio::sync::Mutex<()>>,
 }
 
@@ -57,6 +62,8 @@ pub struct LoadedCatalog {
     /// Since the last success the proxy has lacked a right, so room at the server would not help.
     is_refused: bool,
     looked_up: Vec<u64>,
+    /// The database's write statistics just before the last load, and the time of that load.
+    activity: Option<(String, Moment)>,
 }
 
 impl LoadedCatalog {
@@ -72,10 +79,10 @@ impl LoadedCatalog {
         now < self.valid_until && self.definitions >= definitions
     }
 
-    /// What [`SharedCatalog::look_up`] has been given before this load; none if it is to be given no more.
+    /// What [`SharedCatalog::look_up`] has been given before this load.
     #[must_use]
     pub fn looked_up(&self) -> Option<&[u64]> {
-        (self.looked_up.len() < MAX_LOOKUPS).then_some(&self.looked_up)
+        Some(&self.looked_up)
     }
 }
 
@@ -148,7 +155,34 @@ impl SharedCatalog {
         }
     }
 
-    async fn load(&self, cluster: &Cluster, wheel: &Wheel) -> LoadedCatalog {
+    /// The fingerprint of the catalog, and the catalog unless that is the `known` one.
+    async fn load_changed(
+        self: &Arc<Self>,
+        cluster: &Arc<Cluster>,
+        index: usize,
+        known: &str,
+    ) -> Result<(String, Option<Catalog>), Failure> {
+        let (connection, result) = if let Some(kept) = self.connection.take(cluster, index)
+            && let Ok(found) = within(QUESTION, kept.catalog(known)).await
+        {
+            (kept, Ok(found))
+        } else {
+            let new = PostgresConnection::open(cluster, index, Some(&self.database)).await?;
+            let result = new.catalog(known).await;
+            (new, result)
+        };
+        match result.is_ok() {
+            true => {
+                self.connection
+                    .keep(connection, Arc::downgrade(self), cluster, index)
+                    .await
+            }
+            false => connection.close().await,
+        }
+        result
+    }
+
+    async fn load(self: &Arc<Self>, cluster: &Arc<Cluster>, wheel: &Wheel) -> LoadedCatalog {
         let (began, definitions) = (wheel.now(), self.definitions.load(Ordering::Acquire));
         let mut looked_up = std::mem::take(&mut *self.wanted.lock());
         self.needs_room.store(false, Ordering::Relaxed);
@@ -159,8 +193,28 @@ impl SharedCatalog {
             }
         };
         let last = self.loaded.load_full();
+        let mut activity = None;
+        let loading = async {
+            let (database, index) = (&*self.database, asked.ok_or_else(Failure::silent)?);
+            let asking = cluster.ask_postgres(index, |source| async move {
+                source.connection.activity(database).await
+            });
+            let seen = asking.await.ok().flatten();
+            activity = last.activity.clone().filter(|(known, at)| {
+                Some(known) == seen.as_ref()
+                    && began.since(*at) < WHILE_UNCHANGED
+                    && definitions == last.definitions
+                    && !last.has_failed
+                    && looked_up.is_empty()
+            });
+            if activity.is_some() {
+                return Ok((last.fingerprint.clone(), None));
+            }
+            activity = seen.map(|seen| (seen, began));
+            self.load_changed(cluster, index, &last.fingerprint).await
+        };
         let result = tokio::select! {
-            result = within(TIME_LIMIT, cluster.load_changed(&self.database, &last.fingerprint, began)) => result,
+            result = within(TIME_LIMIT, loading) => result,
             () = replaced => Err(Failure::silent()),
         };
         let now = wheel.now();
@@ -180,6 +234,7 @@ impl SharedCatalog {
                 if catalog.is_none() {
                     looked_up.retain(|names| !last.looked_up.contains(names));
                     looked_up.extend(&last.looked_up);
+                    looked_up.truncate(MAX_LOOKUPS);
                 }
                 let interval = (took * USUAL_PAUSE).clamp(INTERVAL, TIME_LIMIT);
                 LoadedCatalog {
@@ -188,6 +243,7 @@ impl SharedCatalog {
                     has_failed: false,
                     is_refused: false,
                     looked_up,
+                    activity,
                     definitions,
                     not_before: now.plus(took * PAUSE_AFTER_DDL),
                     due: now.plus(interval),
@@ -244,24 +300,14 @@ impl Cluster {
     /// # Errors
     /// There is none, or it cannot be asked.
     pub async fn load_catalog(&self, database: &str, now: Moment) -> Result<Catalog, Failure> {
-        Ok(self.load_changed(database, "", now).await?.1.unwrap_or_default())
-    }
-
-    /// The fingerprint of a catalog, and the catalog unless that is the `known` one.
-    async fn load_changed(
-        &self,
-        database: &str,
-        known: &str,
-        now: Moment,
-    ) -> Result<(String, Option<Catalog>), Failure> {
         let connection = PostgresConnection::open(
             self,
             self.primary(now).ok_or_else(Failure::silent)?,
             Some(database),
         )
         .await?;
-        let catalog = connection.catalog(known).await;
+        let catalog = connection.catalog("").await;
         connection.close().await;
-        catalog
+        Ok(catalog?.1.unwrap_or_default())
     }
 }

@@ -1,5 +1,6 @@
 //! What all sessions of PostgreSQL at one cluster share, over workers and reloads.
 
+mod catalog_connection;
 mod catalogs;
 mod commits;
 mod positions;
@@ -36,6 +37,7 @@ pub(crate) struct Shared {
     sessions: sessions::Sessions,
     pools: OnceLock<Arc<dyn Any + Send + Sync>>,
     catalogs: catalogs::Catalogs,
+    catalog_connections: catalog_connection::Permits,
     troubles: troubles::Troubles,
     roles: roles::Roles,
     positions: positions::Positions,
@@ -109,6 +111,29 @@ impl Cluster {
     /// # Errors
     /// It cannot be asked, or does not tell.
     pub async fn postgres_verifier(&self, index: usize, role: &str) -> Result<Option<String>, Failure> {
+        self.ask_postgres(
+            index,
+            |source| async move { source.connection.verifier(role).await },
+        )
+        .await
+    }
+
+    /// The number of further connections that an endpoint would accept; none if it does not tell.
+    pub async fn free_postgres_connections(&self, index: usize) -> Option<i64> {
+        let free = self
+            .ask_postgres(index, |source| async move {
+                source.connection.free_connections().await
+            })
+            .await;
+        free.unwrap_or_else(|failure| (failure.kind == FailureKind::Busy).then_some(0))
+    }
+
+    /// Runs a query on the connection that all sessions share, and opens that again if it has broken.
+    async fn ask_postgres<T, F: Future<Output = Result<T, Failure>>>(
+        &self,
+        index: usize,
+        ask: impl Fn(Arc<VerifierSource>) -> F,
+    ) -> Result<T, Failure> {
         let endpoint = self.endpoints[index].state.id;
         let source = async |broken: Option<&Arc<VerifierSource>>| {
             let mut kept = self.state.postgres.verifiers.lock().await;
@@ -128,12 +153,9 @@ impl Cluster {
             Ok(Arc::clone(kept.insert(source)))
         };
         let first = within(QUESTION, source(None)).await?;
-        match within(QUESTION / 2, first.connection.verifier(role)).await {
+        match within(QUESTION / 2, ask(Arc::clone(&first))).await {
             Err(failure) if is_outage(&failure) => {
-                within(QUESTION, async {
-                    source(Some(&first)).await?.connection.verifier(role).await
-                })
-                .await
+                within(QUESTION, async { ask(source(Some(&first)).await?).await }).await
             }
             answer => answer,
         }

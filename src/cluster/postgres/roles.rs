@@ -15,6 +15,8 @@ use crate::Cluster;
 
 /// A session is brief if it ends within this time.
 const BRIEF: Duration = Duration::from_secs(1);
+/// Limits the logins that a stranger's wrong passwords can cause.
+const PASSWORD_TEST: Duration = Duration::from_secs(10);
 /// Roles without a session that are remembered.
 const MOST: usize = 1024;
 
@@ -58,6 +60,7 @@ pub struct SharedRole {
     key: Mutex<Weak<Mutex<LoginKey>>>,
     habit: Mutex<Habit>,
     has_new_password: AtomicBool,
+    next_password_test: Mutex<Moment>,
     /// One for each [`Recall`].
     recalls: [AtomicBool; 2],
 }
@@ -109,6 +112,16 @@ impl SharedRole {
     /// True if its newest key was [found](Cluster::check_login_keys) to be of no use.
     pub fn has_new_password(&self) -> bool {
         self.has_new_password.load(Ordering::Relaxed)
+    }
+
+    /// True if the caller may try the role's configured password at the server, which one may do every few seconds.
+    pub fn take_password_test(&self, now: Moment) -> bool {
+        let mut next = self.next_password_test.lock();
+        let is_due = now >= *next;
+        if is_due {
+            *next = now.plus(PASSWORD_TEST);
+        }
+        is_due
     }
 
     /// Where its sessions have asked for an ID that an earlier transaction has drawn.

@@ -102,9 +102,11 @@ impl Cluster {
         // Pools seldom log in, while the rest is tried every few seconds.
         all.retain(|(kind, _), (_, met)| match kind {
             PostgresTrouble::Login => true,
-            PostgresTrouble::Password | PostgresTrouble::Volatile | PostgresTrouble::IdleTimeout => {
-                met.elapsed() < Duration::from_mins(2)
-            }
+            PostgresTrouble::WrittenPassword
+            | PostgresTrouble::Privilege
+            | PostgresTrouble::Password
+            | PostgresTrouble::Volatile
+            | PostgresTrouble::IdleTimeout => met.elapsed() < Duration::from_mins(2),
             // These say that users get errors, which `status` judges by the last ten seconds.
             PostgresTrouble::Full
             | PostgresTrouble::Trust

@@ -39,6 +39,14 @@ pub enum PostgresTrouble {
     PoolWait,
     /// More sessions are bound than their pool has connections.
     PoolBound,
+    /// A pool opens far more connections than its clients do.
+    PoolLogins,
+    /// The logins of a role are relayed, so its sessions bypass the pool.
+    PoolUnused,
+    /// The server refuses a password from `users`.
+    WrittenPassword,
+    /// A role may not run the statements by which the proxy inspects and resets its sessions.
+    Privilege,
 }
 
 impl PostgresTrouble {
@@ -142,9 +150,36 @@ impl PostgresTrouble {
             Self::PoolBound => (
                 "postgres_pool_bound",
                 format!("Many sessions of {subject} cannot share their connections to {cluster}"),
-                "Gives each pinned session its own connection, in addition to `pool.size`, until the server is full.",
+                "Gives each pinned session its own connection, in addition to `pool.size`, but leaves the server's last connections to administrators and probes.",
                 "Run `bellwether sessions` to see what pins each session. Have the application \
                  release that after use, or leave room for these sessions in max_connections.".to_owned(),
+            ),
+            Self::PoolLogins => (
+                "postgres_pool_logins",
+                format!("The pool of {subject} keeps reconnecting to {cluster}"),
+                "Replaces each connection that it cannot safely give to another session, which costs the server a login.",
+                "Look for frequently cancelled queries, calls into extensions such as dblink, changes \
+                 to temp_buffers, and connection options that only a login can apply. The server's \
+                 log shows any reset that fails.".to_owned(),
+            ),
+            Self::PoolUnused => (
+                "postgres_pool_unused",
+                format!("`pool` has no effect for sessions of {subject} on {cluster}"),
+                "Relays these logins and cannot repeat them, so each client keeps a server connection of its own.",
+                "Let the proxy read password verifiers, or put the role's password in `postgres.users`.".to_owned(),
+            ),
+            Self::WrittenPassword => (
+                "postgres_users_password",
+                format!("{cluster} rejects the password of {subject} in `postgres.users`"),
+                "Checks clients against that password, so neither the old nor a new one can log in.",
+                "Put the role's current password in `postgres.users`, and reload the configuration.".to_owned(),
+            ),
+            Self::Privilege => (
+                "postgres_privilege",
+                format!("A missing privilege keeps sessions of {subject} from sharing connections or using replicas of {cluster}"),
+                "Keeps the affected sessions on the primary, and replaces connections that it cannot reset.",
+                "Grant the role that privilege in this database. The proxy inspects and resets a session \
+                 as the session's own role.".to_owned(),
             ),
         };
         let impact = match self {
@@ -155,10 +190,16 @@ impl PostgresTrouble {
             | Self::Volatile
             | Self::IdleTimeout
             | Self::PoolBound
+            | Self::PoolUnused
             | Self::Asynchronous => Impact::Later,
-            Self::Full | Self::PoolFull => Impact::Refusing,
+            Self::Full | Self::PoolFull | Self::WrittenPassword => Impact::Refusing,
             Self::PoolWait => Impact::Waiting,
-            Self::Catalog | Self::Replica | Self::Position | Self::Behind => Impact::Covered,
+            Self::Catalog
+            | Self::Replica
+            | Self::Position
+            | Self::Behind
+            | Self::PoolLogins
+            | Self::Privilege => Impact::Covered,
         };
         let mut finding = Finding::new(cause, &format!("{cluster}/{subject}"), impact, title);
         finding.cluster = Some(cluster.to_owned());

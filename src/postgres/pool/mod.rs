@@ -10,8 +10,6 @@ use std::collections::VecDeque;
 use std::task::Waker;
 use std::time::Duration;
 
-/// A session may go before those that came at most so much earlier, if that saves a login.
-const OVERTAKING: Duration = Duration::from_millis(20);
 /// Time for which a connection outlasts its last session. `DROP DATABASE` waits five seconds for it.
 const LINGER: Duration = Duration::from_secs(1);
 
@@ -127,6 +125,12 @@ impl<C> Pool<C> {
         self.cap.is_some()
     }
 
+    /// True if another connection may be opened without closing one.
+    #[must_use]
+    pub fn has_room(&self) -> bool {
+        self.count() < self.limit()
+    }
+
     fn limit(&self) -> usize {
         self.cap.map_or(self.size, |(cap, _)| cap.min(self.size))
     }
@@ -139,7 +143,7 @@ impl<C> Pool<C> {
 
     /// None if the session has to wait. It is woken to [fetch](Self::fetch) its grant.
     pub fn ask(&mut self, wish: Wish, now: Duration, waker: &Waker) -> Option<Grant<C>> {
-        let has_room = self.count() < self.limit();
+        let has_room = self.has_room();
         let own = self
             .free
             .iter()
@@ -319,24 +323,13 @@ impl<C> Pool<C> {
     }
 
     fn dispatch(&mut self) {
-        while let Some(first) = self.waiting.front() {
-            let (free, index) = match self.free.pop_back() {
-                Some(free) => {
-                    let may_overtake = |other: &&Waiter| {
-                        first.wish.kinds.is_some() && other.since <= first.since + OVERTAKING
-                    };
-                    let fitting = (self.waiting.iter().take_while(may_overtake))
-                        .position(|other| other.wish.fits(&free));
-                    (Some(Free { owner: None, ..free }), fitting.unwrap_or(0))
-                }
-                None if self.count() < self.limit() => (None, 0),
-                None => break,
-            };
-            if let Some(waiter) = self.waiting.remove(index) {
-                self.lent += 1;
-                self.granted.push((waiter.wish, free));
-                waiter.waker.wake();
-            }
+        while (!self.free.is_empty() || self.has_room())
+            && let Some(waiter) = self.waiting.pop_front()
+        {
+            let free = self.free.pop_back().map(|free| Free { owner: None, ..free });
+            self.lent += 1;
+            self.granted.push((waiter.wish, free));
+            waiter.waker.wake();
         }
         if self.is_short() {
             self.keepers.drain(..).for_each(|(_, waker)| waker.wake());

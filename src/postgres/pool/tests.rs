@@ -44,21 +44,6 @@ fn a_session_gets_its_own_connection_back_and_others_take_the_one_unused_longest
 }
 
 #[test]
-fn another_kind_is_overtaken_only_for_a_moment() {
-    let mut pool = full(1);
-    for (session, kind, later) in [(1, 9, 0), (2, 0, 1), (3, 0, 2)] {
-        assert_eq!(ask(&mut pool, session, kind, NOW + OVERTAKING * later), None);
-    }
-    _ = pool.give(0, 0, Some(0), NOW);
-    assert_eq!(fetch(&mut pool, 2, 0), Some(Grant::Shared(0)));
-    _ = pool.give(2, 0, Some(0), NOW);
-    assert_eq!(
-        (fetch(&mut pool, 3, 0), fetch(&mut pool, 1, 9)),
-        (None, Some(Grant::Room(Some(0))))
-    );
-}
-
-#[test]
 fn a_connection_outlasts_its_last_session_by_a_second() {
     let mut pool = full(2);
     for session in 0..2 {
@@ -77,7 +62,7 @@ fn a_full_server_means_waiting_and_one_try_later() {
     for session in [2, 1] {
         pool.refused(session, NOW + LINGER);
         assert_eq!(
-            ask(&mut pool, session, 0, NOW + OVERTAKING * session as u32),
+            ask(&mut pool, session, 0, NOW + Duration::from_millis(session)),
             None
         );
     }
@@ -141,7 +126,7 @@ fn any_events_keep_the_size_the_kinds_and_the_order() {
             let State::Waiting(since) = std::mem::replace(state, State::Working) else {
                 panic!("nobody has asked")
             };
-            assert!(pool.waiting.iter().all(|other| other.since + OVERTAKING >= since));
+            assert!(pool.waiting.iter().all(|other| other.since >= since));
             match grant {
                 Grant::Own((last, _)) => assert_eq!(last, session),
                 Grant::Shared((_, given)) => {

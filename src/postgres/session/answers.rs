@@ -10,10 +10,11 @@ use super::residue::Cleanup;
 use super::statements::Prepared;
 use super::{Conditions, Hindrance, PIECE, Role, Session, Stage, Transaction};
 use crate::effects::{
-    CHANGES_SESSION, DEFINES, DERIVED, DIFFERS, HIDDEN, HIDES, ISOLATES, NEEDS_PRIMARY, PARTS, PREPARES,
-    RECALLS, SETS, SETS_ANY, SETS_LOCALLY, TEMPORARY, UNKNOWN, UNSYNCS, VOLATILE, WRITES, releases,
+    BINDS_SETTINGS, CALLS, CHANGES_SESSION, DEFINES, DERIVED, DIFFERS, Effects, FOLDS, HIDDEN, HIDES,
+    ISOLATES, NEEDS_PRIMARY, PARTS, PREPARES, RECALLS, SETS, SETS_ANY, SETS_LOCALLY, UNKNOWN, UNSYNCS,
+    VOLATILE, WRITES, releases,
 };
-use crate::frame::Message;
+use crate::frame::{self, Message};
 use crate::sql::{Kind, Traits};
 use crate::{Obstacle, Report};
 
@@ -31,6 +32,13 @@ impl Session {
     #[inline(never)]
     fn take_input(&mut self, mut link: Box<Link>, role: Role, conditions: &Conditions<'_>) {
         if link.handover.is_some() && !link.take_handover() {
+            if let Some(error) = link
+                .handover
+                .as_ref()
+                .and_then(|handover| handover.error.as_ref())
+            {
+                self.note_own_error(error);
+            }
             *self.link(role) = Some(link);
             return;
         }
@@ -144,30 +152,39 @@ impl Session {
             self.follow_primary(link, message);
         }
         let response = Response::of(message);
-        if response == Response::Error && self.ends_as_mistaken(message) {
-            return false;
+        if response == Response::Error {
+            // Code can run before its statement is seen to begin, for example while that is planned.
+            link.backend.require(Cleanup::Reset);
+            link.lacking.clear();
+            if matches!(sqlstate(message.content()), b"0A000" | b"26000") {
+                link.backend.plans.distrust();
+            }
         }
         match link.exchange.take(response) {
             Event::Passed => return true,
             Event::Setting => return role == Role::Primary,
             Event::Parsed(statement) => {
                 self.forget(&statement.name);
-                link.list(&statement);
+                link.list(&statement, None);
                 self.statements.insert(statement);
                 if let Some(lending) = &mut self.lending {
                     lending.has_prepared = true;
                 }
                 return true;
             }
-            Event::Bound(name, is_unnamed) => {
-                let statement = self.statements.get(&name).cloned();
-                match &statement {
-                    Some(statement) => {
-                        self.run(link, role, &statement.traits(conditions.catalog), conditions)
+            Event::Bound(binding) => {
+                let statement = self.statements.get(&binding.statement).cloned();
+                match statement
+                    .as_ref()
+                    .map(|statement| statement.traits(conditions.catalog))
+                {
+                    Some(traits) if traits.has(BINDS_SETTINGS) => {
+                        self.run(link, role, &traits.bound(&binding.content), conditions)
                     }
+                    Some(traits) => self.run(link, role, &traits, conditions),
                     None => self.run(link, role, &Traits::write(HIDDEN), conditions),
                 }
-                if is_unnamed {
+                if binding.has_unnamed_portal {
                     link.bound = statement.filter(|statement| !statement.name.is_empty());
                 }
                 return true;
@@ -180,9 +197,6 @@ impl Session {
                 };
                 if let Some(statement) = described {
                     statement.fits(message);
-                    if let Some(known) = link.backend.prepared.get_mut(&statement.name) {
-                        known.described(statement);
-                    }
                 }
                 return true;
             }
@@ -199,14 +213,14 @@ impl Session {
             Event::Hidden => {}
             Event::Supplied(name) => _ = link.backend.prepared.insert(name, Prepared::default()),
             Event::Withdrawn(name) => _ = link.backend.prepared.remove(&name),
-            Event::Checked(statement) => {
+            Event::Checked(statement, key) => {
                 if !statement.fits(message) {
                     statement.has_changed.set(true);
                     link.outdated = Some(statement.name.clone());
                     self.repeat_on_primary();
                 }
                 if response != Response::Parameters && link.outdated.is_none() {
-                    link.list(&statement);
+                    link.list(&statement, key);
                 }
             }
             // The server would have skipped the rest of the request.
@@ -249,7 +263,7 @@ impl Session {
                 _ => lending.drawn.min(Drawn::Earlier),
             };
             if traits.has(RECALLS)
-                && traits.word.as_deref() != Some(b"lastval")
+                && (traits.word.as_deref() != Some(b"lastval") || lending.recall == Recall::Unusual)
                 && !traits.has(DERIVED)
                 && self.transaction.effects & WRITES == 0
             {
@@ -258,33 +272,7 @@ impl Session {
             if traits.has(WRITES) {
                 lending.recall = Recall::Usual;
             }
-            let backend = &mut link.backend;
-            // A name that the catalog lacks may be a function that has just been made.
-            let is_behind = conditions.is_behind(traits);
-            let mut is_in_doubt = match traits.has(DEFINES) {
-                true => traits.has(UNKNOWN) && traits.statements > 1,
-                false => is_behind || (traits.has(UNKNOWN) && self.transaction.effects & DEFINES != 0),
-            };
-            if is_behind {
-                effects |= UNKNOWN;
-            } else if (self.transaction.effects | effects) & DEFINES == 0 {
-                effects &= !UNKNOWN;
-            }
-            self.news.is_ahead |= effects & UNKNOWN != 0;
-            if conditions.has_new_name(traits) && conditions.catalog.version != 0 {
-                self.news.unknown = Some(traits.unknown);
-            }
-            // A temporary table fixes `temp_buffers` for good.
-            is_in_doubt |= traits.has(HIDES)
-                || (traits.effects & (PARTS | DEFINES) == TEMPORARY && !traits.has_temporary_code);
-            if is_in_doubt {
-                backend.require(Cleanup::Close);
-            }
-            if traits.has(SETS | SETS_ANY | SETS_LOCALLY | UNKNOWN)
-                || (traits.has(releases(SETS)) && self.state.is_altered)
-            {
-                backend.context = None;
-            }
+            effects = self.run_in_pool(link, traits, conditions);
         }
         if role == Role::Replica {
             return;
@@ -315,6 +303,41 @@ impl Session {
         self.transaction.effects |= traits.effects | unseen & WRITES;
         self.transaction.needs_primary |=
             traits.kind > Kind::Read || traits.has(needs_primary) || unseen != 0;
+    }
+
+    /// Records what a statement leaves on a pooled connection. Returns its effects, with `UNKNOWN` if it needs a newer catalog.
+    fn run_in_pool(&mut self, link: &mut Link, traits: &Traits, conditions: &Conditions<'_>) -> Effects {
+        let (backend, catalog, mut effects) = (&mut link.backend, conditions.catalog, traits.effects);
+        if conditions.is_behind(traits) {
+            effects |= UNKNOWN;
+        } else if (self.transaction.effects | effects) & DEFINES == 0 {
+            effects &= !UNKNOWN;
+        }
+        self.news.is_ahead |= effects & UNKNOWN != 0;
+        if conditions.has_new_name(traits) && catalog.version != 0 {
+            self.news.unknown = Some(traits.unknown);
+        }
+        // A function may call an extension and be dropped again before any catalog shows it.
+        if effects & UNKNOWN != 0 && (catalog.keeps_session_data() || catalog.version == 0) {
+            backend.require(Cleanup::Close);
+        }
+        let mut left = effects | if conditions.knows(traits) { 0 } else { CALLS };
+        if traits.has(releases(SETS)) && !backend.settings.is_empty() {
+            left |= SETS;
+        }
+        // The statement's own plan is not shared, but those of the functions that it calls stay on the connection.
+        backend.ran |= if traits.has(CALLS) { left } else { left & !FOLDS };
+        backend.require(Cleanup::after(left));
+        effects
+    }
+
+    /// Takes note of an error in one of the proxy's own statements.
+    fn note_own_error(&mut self, error: &[u8]) {
+        if sqlstate(error) == b"42501" {
+            self.news.hindrance = Some(Hindrance::Privilege(
+                String::from_utf8_lossy(frame::field(error, b'M')).into_owned(),
+            ));
+        }
     }
 
     fn hindrance(&self, why: Option<Obstacle>, traits: &Traits) -> Option<Hindrance> {
@@ -348,10 +371,11 @@ impl Session {
             (Response::Completed, tag @ (b"DEALLOCATE ALL\0" | b"DISCARD ALL\0")) => {
                 self.statements.remove_named();
                 link.backend.prepared.clear();
-                link.backend.has_resets = false;
+                link.backend.plans.clear();
                 if tag == b"DISCARD ALL\0" {
                     self.state.discard();
-                    link.backend.context = None;
+                    link.backend.require(Cleanup::Reset);
+                    link.backend.ran &= !FOLDS;
                 }
             }
             (Response::Completed, tag) => {
@@ -373,7 +397,7 @@ impl Session {
                 }
                 self.status = status;
                 self.request.take_declined();
-                self.request.is_begin_refused &= status == Status::Idle;
+
                 self.state.ready(status != Status::Idle);
                 self.statements.leaving.clear();
                 if status == Status::Idle {
@@ -386,7 +410,14 @@ impl Session {
     }
 
     fn tell_differences(&mut self, link: &Link) {
-        let news = link.backend.greeting.news_for(&self.state.told);
+        let news = match link.lacking.is_empty() {
+            true => link.backend.greeting.news_for(&self.state.told),
+            false => self
+                .state
+                .login
+                .as_reported(link, &self.state.told)
+                .news_for(&self.state.told),
+        };
         self.client.output.extend_from_slice(&news);
         let mut rest = &news[..];
         while let Ok(Some(message)) = Message::first(rest, rest.len()) {
@@ -410,6 +441,10 @@ impl Session {
 
     /// Handles the answer to an exchange of the proxy. True if the client gets the message all the same.
     fn own_answer(&mut self, link: &mut Link, role: Role, message: Message<'_>) -> bool {
+        if Response::of(message) == Response::Error {
+            link.backend.plans.distrust();
+            self.note_own_error(message.content());
+        }
         match (link.exchange.take_own(message), role) {
             (OwnEvent::Setting, Role::Primary) => {
                 self.state.tell(message);
@@ -417,13 +452,12 @@ impl Session {
             }
             (OwnEvent::Succeeded(Own::Inspect(question)), _) => {
                 let question = Some(*question).filter(|question| question.is_whole());
-                if question
-                    .as_ref()
-                    .is_some_and(|question| question.held & TEMPORARY != 0)
-                {
-                    link.backend.require(Cleanup::Close);
-                }
+                link.backend.ran |= question.as_ref().map_or(0, |question| question.held);
+                let is_complete = question.is_some() && !self.has_transaction();
                 self.state.inspected(question, self.open_transaction());
+                if is_complete && link.backend.cleanup == Cleanup::Inspection && self.state.has_set {
+                    link.has_exactly(self.state.assignments(&link.backend, true));
+                }
             }
             (OwnEvent::Failed(Own::Inspect(_)), _) => {
                 self.state.inspected(None, self.open_transaction());
@@ -439,8 +473,8 @@ impl Session {
                 self.state.differs_from_new_logins = true;
                 link.last_words = Some(Vec::new());
             }
-            (OwnEvent::Succeeded(Own::Prepare(statement)), _) => link.list(&statement),
-            (OwnEvent::Failed(Own::Prepare(statement)), _) => {
+            (OwnEvent::Succeeded(Own::Prepare(statement, key)), _) => link.list(&statement, key),
+            (OwnEvent::Failed(Own::Prepare(statement, _)), _) => {
                 link.close(&statement.name);
                 self.repeat_on_primary();
             }

@@ -2,11 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use super::assignments::Assignments;
 use super::greeting::Greeting;
-use super::inspection::Assignments;
 use super::peer::Peer;
+use super::plans::Plans;
 use super::residue::Cleanup;
 use super::statements::Prepared;
+use crate::effects::Effects;
 use crate::sql::Name;
 
 /// The state of a connection between two sessions.
@@ -19,15 +21,18 @@ pub struct Backend {
     pub(super) buffers: Peer,
     /// Statements of the session that has it, or had it last.
     pub(super) prepared: BTreeMap<Name, Prepared>,
-    /// The catalog and the settings under which all its plans were made; none if those have changed.
-    pub(super) context: Option<(u64, Assignments)>,
+    pub(super) plans: Plans,
+    /// What it was last given. These are still its settings if it needs no cleanup.
+    pub(super) settings: Assignments,
+    /// Version of the catalog when it was last given to a session; none while it is new.
+    pub(super) catalog: Option<u64>,
+    /// Effects of the statements since its last reset, and those of earlier ones that a reset does not undo.
+    pub(super) ran: Effects,
     /// The settings that its login has been shown not to have.
     pub(super) absent: Vec<u8>,
-    /// It has logged in without the `application_name` of any client.
+    /// It has logged in without the settings of any client, so each session applies its own.
     pub(super) is_anonymous: bool,
     pub(super) cleanup: Cleanup,
-    /// It has the prepared statements of a handover.
-    pub(super) has_resets: bool,
 }
 
 impl Backend {

@@ -34,6 +34,7 @@ pub(super) enum Stage {
     /// Its messages are dropped. Once it has shown the extended protocol, only a Sync ends it.
     Skipping {
         is_extended: bool,
+        refusal: Option<Box<Refusal>>,
     },
     /// The session is over. A read that it leaves on a replica still has to be cancelled.
     Ended {
@@ -41,9 +42,11 @@ pub(super) enum Stage {
     },
 }
 
+/// The error for a request that arrived outside a transaction, and so may contain a `BEGIN`.
+#[derive(PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) report: Report,
-    pub(super) has_begin: bool,
+    pub(super) is_sent: bool,
 }
 
 #[derive(Default)]
@@ -53,8 +56,6 @@ pub(super) struct Request {
     is_cancelled: bool,
     /// Why the shell or a replica has left the read to the primary.
     declined: Option<Obstacle>,
-    pub(super) refusal: Option<Box<Refusal>>,
-    pub(super) is_begin_refused: bool,
 }
 
 impl Request {
@@ -114,12 +115,19 @@ impl Request {
         self.declined = Some(why);
     }
 
+    pub(super) fn is_declined(&self) -> bool {
+        self.stage == Stage::ForPrimary && self.declined.is_some()
+    }
+
     pub(super) const fn take_declined(&mut self) -> Option<Obstacle> {
         self.declined.take()
     }
 
-    pub(super) fn begin_skipping(&mut self) {
-        self.enter(Stage::Skipping { is_extended: false });
+    pub(super) fn begin_skipping(&mut self, refusal: Option<Box<Refusal>>) {
+        self.enter(Stage::Skipping {
+            is_extended: false,
+            refusal,
+        });
         (self.declined, self.is_cancelled) = (None, false);
     }
 
@@ -127,9 +135,16 @@ impl Request {
         matches!(self.stage, Stage::Skipping { .. })
     }
 
+    pub(super) fn refusal(&mut self) -> Option<&mut Refusal> {
+        match &mut self.stage {
+            Stage::Skipping { refusal, .. } => refusal.as_deref_mut(),
+            _ => None,
+        }
+    }
+
     /// Drops one message, and returns true if it is the last of the request.
     pub(super) fn skip(&mut self, command: Command) -> bool {
-        let Stage::Skipping { is_extended } = &mut self.stage else {
+        let Stage::Skipping { is_extended, .. } = &mut self.stage else {
             return false;
         };
         *is_extended |= command.is_extended();

@@ -8,6 +8,7 @@ use std::rc::Rc;
 
 use super::inspection::Question;
 use super::message::Response;
+use super::plans::PlanKey;
 use super::statements::Statement;
 use crate::frame::{self, Message};
 use crate::sql::{Name, Traits};
@@ -20,13 +21,14 @@ pub(super) enum Owed {
     /// The same for a named one.
     Supply(Name),
     /// A Describe after that, which shows whether the server has the types that the client knows.
-    Check(Rc<Statement>),
+    Check(Rc<Statement>, Option<PlanKey>),
+    /// Any other message that the proxy has put between those of the client.
+    Aside,
     /// A Describe that fails, so that the server skips the use of an outdated statement.
     Outdated,
     /// A Sync by which the proxy ends what the primary has of a unit, so that a replica can take the rest.
     Split,
-    /// Of this statement, and whether to the unnamed portal.
-    Bind(Name, bool),
+    Bind(Binding),
     Describe(Subject),
     Execute,
     Close(Subject),
@@ -35,6 +37,14 @@ pub(super) enum Owed {
     Query(Option<Traits>),
     /// Has no answer, but ends the time in which a Sync has none.
     CopyEnd,
+}
+
+#[derive(Default)]
+pub(super) struct Binding {
+    pub(super) statement: Name,
+    pub(super) has_unnamed_portal: bool,
+    /// The content of the Bind, if the statement's effects depend on it.
+    pub(super) content: Box<[u8]>,
 }
 
 impl Owed {
@@ -62,7 +72,7 @@ pub(super) enum Own {
     Restore,
     /// Any row shows a setting that the session does not have.
     Compare,
-    Prepare(Rc<Statement>),
+    Prepare(Rc<Statement>, Option<PlanKey>),
     Other,
 }
 
@@ -100,12 +110,12 @@ pub(super) enum Event {
     /// The server has closed a statement at the proxy's request.
     Withdrawn(Name),
     /// It describes a statement that the proxy has supplied.
-    Checked(Rc<Statement>),
+    Checked(Rc<Statement>, Option<PlanKey>),
     /// The part of a request that came before an [`Owed::Split`] has failed.
     SplitFailed,
     Parsed(Rc<Statement>),
-    /// This statement begins to run, and the flag says whether it does so in the unnamed portal.
-    Bound(Name, bool),
+    /// A statement begins to run.
+    Bound(Binding),
     Described(Subject),
     Closed(Name),
     /// It is the error that [`Owed::Outdated`] has provoked.
@@ -184,6 +194,10 @@ impl Exchange {
         }
     }
 
+    pub(super) fn expect_aside(&mut self, messages: usize) {
+        (0..messages).for_each(|_| self.expect(Owed::Aside));
+    }
+
     pub(super) fn stop_tracking(&mut self) {
         self.owed.clear();
     }
@@ -197,7 +211,7 @@ impl Exchange {
     pub(super) fn is_being_supplied(&self) -> bool {
         matches!(
             self.owed.front(),
-            Some(Owed::Supply(_) | Owed::Check(_) | Owed::Split)
+            Some(Owed::Supply(_) | Owed::Check(..) | Owed::Aside | Owed::Split)
         )
     }
 
@@ -314,18 +328,19 @@ impl Exchange {
             Setting, Stopped,
         };
         let event = match (response, self.owed.front_mut()) {
-            (Parsed | Closed, Some(Owed::Repair)) => Event::Hidden,
+            (Parsed | Closed, Some(Owed::Repair))
+            | (Parsed | Bound | Completed | Closed, Some(Owed::Aside)) => Event::Hidden,
             (Parsed, Some(Owed::Supply(name))) => Event::Supplied(std::mem::take(name)),
             (Closed, Some(Owed::Supply(name))) => Event::Withdrawn(std::mem::take(name)),
-            (_, Some(Owed::Check(statement))) if response.is_description() => {
-                Event::Checked(Rc::clone(statement))
+            (_, Some(Owed::Check(statement, key))) if response.is_description() => {
+                Event::Checked(Rc::clone(statement), *key)
             }
             // The client got these notices when it prepared the statement.
-            (Notice, Some(Owed::Supply(_))) => return Event::Hidden,
+            (Notice | Response::Row, Some(Owed::Supply(_) | Owed::Aside)) => return Event::Hidden,
             (Ready, Some(Owed::Split)) if std::mem::take(&mut self.has_failed) => Event::SplitFailed,
             (Ready, Some(Owed::Split)) => Event::Hidden,
             (Parsed, Some(Owed::Parse(statement))) => Event::Parsed(Rc::clone(statement)),
-            (Bound, Some(Owed::Bind(name, is_unnamed))) => Event::Bound(std::mem::take(name), *is_unnamed),
+            (Bound, Some(Owed::Bind(binding))) => Event::Bound(std::mem::take(binding)),
             (_, Some(Owed::Describe(subject))) if response.is_description() => {
                 Event::Described(subject.clone())
             }
@@ -372,7 +387,7 @@ impl Exchange {
             (Response::Setting, Some(Own::Inspect(_) | Own::LastValue(_) | Own::Other)) => {
                 return OwnEvent::Setting;
             }
-            (response, Some(Own::Prepare(statement)))
+            (response, Some(Own::Prepare(statement, _)))
                 if response.is_description() && !statement.fits(message) =>
             {
                 statement.has_changed.set(true);

@@ -45,7 +45,7 @@ impl Greeting {
         }
     }
 
-    fn values(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
+    pub(super) fn values(&self) -> impl Iterator<Item = (&[u8], &[u8])> {
         let mut rest = &self.reported[..];
         std::iter::from_fn(move || {
             (!rest.is_empty()).then(|| (frame::text(&mut rest), frame::text(&mut rest)))

@@ -1,31 +1,29 @@
-//! The reset of a connection that another session has had, and the settings of its new one.
+//! What a connection is sent when it passes from one session to another: a reset if it needs one, and the settings that differ.
 //!
-//! Both go before the client's first unit, in the extended protocol and without a Sync. So they take no round trip, and after a
-//! failure the server skips that unit, even a Query. They are committed, or the client's `ROLLBACK` would bring the last session back.
+//! Both go before the client's first request, in the extended protocol and without a Sync. So they take no round trip, and after a
+//! failure the server skips that request, even a Query. They are committed, or the client's `ROLLBACK` would bring the last session back.
 //!
 //! Invariant: until all of it is answered, nothing follows the first Sync or Query, and the client gets nothing.
 
 use bytes::Buf as _;
 
+use super::assignments::Assignments;
 use super::exchange::Owed;
-use super::inspection::{self, Assignments};
+use super::inspection;
 use super::link::Link;
 use super::message::{Command, Response, Target, sqlstate};
-use super::statements::Statements;
+use super::residue::Cleanup;
 use super::{PIECE, Session, Stage};
 use crate::code_check;
-use crate::frame::{self, Message};
+use crate::effects::{
+    CALLS, FOLDS, SETS, SETS_ANY, SETS_LOCALLY, TEMPORARY, TRANSIENT, UNKNOWN, VOLATILE, WRITES,
+};
+use crate::frame::Message;
 
-/// Whatever default the last session had.
+/// This overrides whatever default the last session had.
 const BEGIN: &str = "begin isolation level read committed";
-/// The place of the [`code_check`].
-const CHECK: &str = "";
-/// `DEALLOCATE ALL` would take the proxy's statements too. So this fails, like the [`code_check`], if unseen code has run a `PREPARE`.
-const NO_PREPARE: &str = "select pg_catalog.textcat('bellwether replaces this connection, because of a PREPARE at ', prepare_time::text)::int \
-from pg_catalog.pg_prepared_statement() where from_sql";
-/// `DISCARD ALL` without its loss of statements and plans. The last three follow it.
-const RESETS: [&str; 13] = [
-    BEGIN,
+/// `DISCARD ALL` without its loss of statements and plans.
+const RESETS: [&str; 8] = [
     "set session authorization default",
     "reset role",
     "reset all",
@@ -34,81 +32,86 @@ const RESETS: [&str; 13] = [
     "select pg_catalog.pg_advisory_unlock_all()",
     "discard temp",
     "discard sequences",
-    NO_PREPARE,
-    CHECK,
-    inspection::SET,
-    "commit",
 ];
-
-fn name_of_reset(index: usize) -> [u8; 13] {
-    let mut name = *b"bellwether/a\0";
-    name[11] += index as u8;
-    name
-}
 
 #[derive(Default)]
 pub(super) struct Handover {
-    /// Commands that are not yet answered.
+    /// Execute and Close messages that are not yet answered.
     commands: usize,
     /// The client's messages behind them.
     pub(super) sent: Vec<u8>,
     pub(super) is_cancelled: bool,
-    pub(super) has_failed: bool,
-    has_found_new_code: bool,
+    /// The content of the error with which it has failed.
+    pub(super) error: Option<Vec<u8>>,
 }
 
 impl Link {
-    /// Statements and plans are kept only if they mean the same to the new session, which `is_alike` says.
-    pub(super) fn hand_over(&mut self, settings: &Assignments, statements: &Statements, is_alike: bool) {
-        let (backend, out) = (&mut self.backend, &mut self.peer.output);
-        let others: Vec<_> = (backend.prepared)
-            .extract_if(.., |name, known| {
-                !(is_alike && statements.get(name).is_some_and(|own| known.adopt(own)))
-            })
-            .collect();
-        let texts: &[&str] = match is_alike {
-            true => &RESETS,
-            false => &["discard all", BEGIN, CHECK, inspection::SET, "commit"],
-        };
-        for (name, _) in others.iter().filter(|_| is_alike) {
-            Target::Statement(name).write(out, Command::Close);
+    /// Removes what the last session has left, and applies these settings. A clean connection that has them is sent nothing.
+    pub(super) fn hand_over(&mut self, settings: &Assignments) {
+        let (backend, start) = (&mut self.backend, self.peer.output.len());
+        if backend.ran & FOLDS != 0
+            && (backend.ran & (SETS | SETS_ANY | SETS_LOCALLY) != 0 || backend.settings != *settings)
+        {
+            backend.require(Cleanup::Discard);
         }
-        let mut commands = 0;
-        for (index, text) in texts.iter().enumerate() {
-            let name: &[u8] = if is_alike { &name_of_reset(index) } else { &[0] };
-            let (statement, is_due) = match *text {
-                CHECK => match &self.code_check {
-                    Some(check) => (&*check.statement, true),
-                    None => continue,
-                },
-                inspection::SET => (*text, !settings.is_empty()),
-                _ => (*text, true),
-            };
-            if (is_alike && !backend.has_resets) || (!is_alike && is_due) {
-                inspection::parse(out, name, statement.as_bytes());
-            }
-            match *text {
-                _ if !is_due => continue,
-                inspection::SET => inspection::execute(out, name, &settings.parameters()),
-                _ => inspection::execute(out, name, &[]),
-            }
-            commands += 1;
+        if backend.cleanup != Cleanup::Nothing
+            || (backend.settings != *settings && !self.change_settings(settings))
+        {
+            self.reset(settings);
         }
-        backend.has_resets = is_alike;
-        self.handover = Some(Handover {
+        while let Some((name, _)) = self.backend.prepared.pop_first() {
+            Target::Statement(&name).write(&mut self.peer.output, Command::Close);
+        }
+        let (mut written, mut commands) = (&self.peer.output[start..], 0);
+        while let Ok(Some(message)) = Message::first(written, written.len()) {
+            commands += usize::from(matches!(Command::of(message), Command::Execute | Command::Close));
+            written = &written[message.bytes().len()..];
+        }
+        self.handover = (commands > 0).then(|| Handover {
             commands,
             ..Handover::default()
         });
     }
 
-    /// Removes the statements of handovers, before the client looks at its own.
-    pub(super) fn close_resets(&mut self) {
-        self.backend.has_resets = false;
-        for name in (0..RESETS.len()).map(name_of_reset) {
-            Command::Close.write(&mut self.peer.output, &[b"S", &name]);
-            self.exchange
-                .expect(Owed::Supply(frame::text(&mut &name[..]).into()));
+    /// Gives a clean connection the values that differ. False if that is not enough.
+    fn change_settings(&mut self, settings: &Assignments) -> bool {
+        let (backend, out) = (&mut self.backend, &mut self.peer.output);
+        let Some(changes) = settings.changes_from(&backend.settings) else {
+            return false;
+        };
+        let context = backend.settings.plan_context();
+        backend.plans.run(out, BEGIN, 0, &[]);
+        for (name, digits) in changes {
+            backend
+                .plans
+                .run(out, inspection::SET_ONE, context, &[name, digits]);
         }
+        backend.plans.run(out, "commit", 0, &[]);
+        true
+    }
+
+    fn reset(&mut self, settings: &Assignments) {
+        let (backend, out) = (&mut self.backend, &mut self.peer.output);
+        let has_run_code = backend.ran & (WRITES | CALLS | VOLATILE | UNKNOWN) != 0;
+        backend.ran &= TEMPORARY | TRANSIENT | FOLDS;
+        let resets: &[&str] = if std::mem::take(&mut backend.cleanup) >= Cleanup::Discard {
+            inspection::parse(out, &[0], b"discard all");
+            inspection::execute(out, &[0], &[]);
+            backend.plans.clear();
+            backend.ran &= !FOLDS;
+            &[]
+        } else {
+            &RESETS
+        };
+        let check = (self.code_check.as_ref().filter(|_| has_run_code)).map(|check| &*check.statement);
+        for text in [BEGIN].iter().chain(resets).chain(&check) {
+            backend.plans.run(out, text, 0, &[]);
+        }
+        if !settings.is_empty() {
+            let [names, values] = settings.lists();
+            backend.plans.run(out, inspection::SET, 0, &[&names, &values]);
+        }
+        backend.plans.run(out, "commit", 0, &[]);
     }
 
     /// True if a message has to wait for the end of the handover.
@@ -141,18 +144,20 @@ impl Link {
 
     /// Takes the answers to the handover. True if there is none any more.
     pub(super) fn take_handover(&mut self) -> bool {
-        while let Some(handover) = self.handover.as_mut().filter(|handover| !handover.has_failed) {
+        while let Some(handover) = self.handover.as_mut().filter(|handover| handover.error.is_none()) {
             match Message::first(&self.peer.input, PIECE) {
                 Ok(None) => {
                     self.peer.is_starved = true;
                     break;
                 }
                 Ok(Some(message)) if Response::of(message) == Response::Error => {
-                    (handover.has_failed, self.last_words) = (true, Some(Vec::new()));
-                    handover.has_found_new_code = sqlstate(message.content()) == code_check::CHANGED;
+                    (handover.error, self.last_words) = (Some(message.content().into()), Some(Vec::new()));
                 }
                 Ok(Some(message)) if message.missing() == 0 => {
-                    handover.commands -= usize::from(Response::of(message) == Response::Completed);
+                    handover.commands -= usize::from(matches!(
+                        Response::of(message),
+                        Response::Completed | Response::Closed
+                    ));
                     if Response::of(message) == Response::Setting {
                         self.backend.greeting.report(message.content());
                     }
@@ -173,15 +178,20 @@ impl Link {
 impl Session {
     /// Gives up a primary whose handover has failed. It has skipped what the client has sent, so that goes to the next one.
     pub(super) fn leave_failed_handover(&mut self) {
-        let failed =
-            (self.primary).take_if(|link| link.handover.as_ref().is_some_and(|handover| handover.has_failed));
+        let failed = (self.primary).take_if(|link| {
+            link.handover
+                .as_ref()
+                .is_some_and(|handover| handover.error.is_some())
+        });
         let Some(handover) = failed.and_then(|link| link.handover) else {
             return;
         };
         if handover.is_cancelled {
             self.request.set_cancelled(true);
         }
-        self.news.has_defined |= handover.has_found_new_code;
+        self.news.has_defined |= handover
+            .error
+            .is_some_and(|error| sqlstate(&error) == code_check::CHANGED);
         self.unanswered.give_up();
         if !self.is_at_replica() && !self.request.is_skipping() {
             self.client.put_back(&handover.sent);

@@ -6,6 +6,8 @@ use std::rc::Rc;
 
 use bytes::{BufMut as _, BytesMut};
 
+use super::exchange::Own;
+use super::link::Link;
 use super::message::Command;
 use crate::Catalog;
 use crate::effects::{CURSORS, Effects, LISTENS, LOCKS, PREPARES, SETS_ANY, TEMPORARY};
@@ -66,42 +68,13 @@ pub(super) const RESET: &str = "set session authorization default; reset role; r
 pub(super) const SET: &str = "select pg_catalog.set_config(name, value, false) is null from (select pg_catalog.unnest(pg_catalog.string_to_array($1, ' ')) as name,
 pg_catalog.convert_from(pg_catalog.decode(pg_catalog.unnest(pg_catalog.string_to_array($2, ' ')), 'hex'), pg_catalog.getdatabaseencoding()) as value) wanted
 where name <> '' and value is distinct from pg_catalog.current_setting(name, true)";
+/// The same for one setting, at a fraction of the cost.
+pub(super) const SET_ONE: &str = "select pg_catalog.set_config($1, pg_catalog.convert_from(pg_catalog.decode($2, 'hex'), pg_catalog.getdatabaseencoding()), false) is null";
 /// Nothing removes a setting again, and an empty value does not mean the same to a policy. So a server that has one is not used.
 const HAS_ANY: &str = "select from pg_catalog.unnest(pg_catalog.string_to_array($1, ' ')) name where pg_catalog.current_setting(name, true) <> ''";
 
 /// Names with the digits of their values.
 pub(super) type Settings = Rc<[(Name, Vec<u8>)]>;
-
-/// The parameters of [`SET`]: names and digits, with a space after each.
-#[derive(Default, PartialEq, Eq)]
-pub(super) struct Assignments([Vec<u8>; 2]);
-
-impl Assignments {
-    pub(super) fn add_digits(&mut self, name: &[u8], digits: &[u8]) {
-        for (list, word) in self.0.iter_mut().zip([name, digits]) {
-            list.extend_from_slice(word);
-            list.push(b' ');
-        }
-    }
-
-    pub(super) fn add(&mut self, name: &[u8], value: &[u8]) {
-        let halves = value.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        self.add_digits(
-            name,
-            &halves
-                .map(|half| b"0123456789abcdef"[usize::from(half)])
-                .collect::<Name>(),
-        );
-    }
-
-    pub(super) const fn is_empty(&self) -> bool {
-        self.0[0].is_empty()
-    }
-
-    pub(super) fn parameters(&self) -> [&[u8]; 2] {
-        [&self.0[0], &self.0[1]]
-    }
-}
 
 /// The settings of a session, and what follows from them.
 #[derive(Default)]
@@ -147,13 +120,13 @@ impl Question {
         }
     }
 
-    pub(super) fn send(&mut self, out: &mut BytesMut) {
+    pub(super) fn send(mut self, link: &mut Link) {
         let asked = PARTS.iter().filter(|(part, _)| self.parts & part != 0);
         let text = asked.fold(NAMED.to_owned(), |text, (_, sql)| {
             text + "\nunion all select " + sql
         });
-        run(out, &text, &[&std::mem::take(&mut self.names)]);
-        sync(out);
+        link.run_kept(&text, &[&std::mem::take(&mut self.names)]);
+        link.end_own(Own::Inspect(Box::new(self)));
     }
 
     pub(super) fn add(&mut self, row: Message<'_>) {
@@ -228,10 +201,10 @@ impl Question {
 }
 
 /// Asks for `lastval`, in one exchange.
-pub(super) fn ask_last_value(out: &mut BytesMut) {
-    run(out, KEEP_LAST_VALUE, &[]);
-    run(out, LAST_VALUE, &[]);
-    sync(out);
+pub(super) fn ask_last_value(link: &mut Link) {
+    link.run_kept(KEEP_LAST_VALUE, &[]);
+    link.run_kept(LAST_VALUE, &[]);
+    link.end_own(Own::LastValue(None));
 }
 
 /// Lets `lastval` give this value, unless the session has drawn another one. Only `nextval` can do that. One exchange.
@@ -259,6 +232,9 @@ pub(super) fn listen(channels: &[Name], out: &mut BytesMut) {
     }
     sync(out);
 }
+
+/// The number of messages that [`run`] writes.
+pub(super) const MESSAGES_OF_RUN: usize = 5;
 
 pub(super) fn run(out: &mut BytesMut, statement: impl AsRef<[u8]>, parameters: &[&[u8]]) {
     // It is left over if it has failed.

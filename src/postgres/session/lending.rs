@@ -71,6 +71,8 @@ pub struct Demand {
     pub idle: Duration,
     /// Time in which a client may ask for the ID that it has drawn.
     pub patience: Duration,
+    /// True while the pool has seldom been short, so that it can afford to save a `lastval` for which nobody is likely to ask.
+    pub is_rare: bool,
     /// Where sessions of its role have done that by `currval`, outside a transaction.
     pub recalls: Option<Recall>,
 }
@@ -168,7 +170,7 @@ impl Session {
         };
         // Locks and temporary objects must end with their session, not at the next handover.
         if self.request.has_ended() {
-            return if is_synced && self.state.residue.has_only_settings() {
+            return if is_synced && self.state.residue.has_only_settings() && !self.state.awaits_catalog() {
                 Offer::Now
             } else {
                 Offer::Busy
@@ -205,8 +207,9 @@ impl Session {
         if may_recall && is_habit && demand.idle < FORGOTTEN {
             return Offer::Bound(Bond::Sequence);
         }
-        let carries_value =
-            std::mem::take(&mut lending.drawn) != Drawn::Nothing && (may_recall || demand.recalls.is_some());
+        let carries_value = std::mem::take(&mut lending.drawn) != Drawn::Nothing
+            && ((may_recall && (lending.recall == Recall::Usual || demand.is_rare))
+                || demand.recalls.is_some());
         if is_known && !carries_value {
             return Offer::Now;
         }
@@ -225,8 +228,8 @@ impl Session {
     pub fn is_locking(&self, catalog: &Catalog) -> bool {
         let effects = |owed: &Owed| match owed {
             Owed::Query(traits) => Some(traits.as_ref()?.effects),
-            Owed::Bind(name, _) => Some(
-                self.upcoming(self.primary.as_deref(), name)?
+            Owed::Bind(binding) => Some(
+                self.upcoming(self.primary.as_deref(), &binding.statement)?
                     .traits(catalog)
                     .effects,
             ),

@@ -3,16 +3,20 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::assignments::Assignments;
 use super::backend::Backend;
 use super::exchange::{Exchange, Owed, Own};
 use super::handover::Handover;
 use super::inspection::{self, Settings};
 use super::message::{Command, Target};
 use super::peer::Peer;
+use super::plans::PlanKey;
 use super::residue::Cleanup;
 use super::state::SessionState;
-use super::statements::{Prepared, Statement, Statements};
+use super::statements::{Prepared, Statement};
 use crate::code_check::CodeCheck;
+use crate::effects::{Effects, FOLDS, LISTS, SETS};
+use crate::frame;
 use crate::sql::Name;
 
 #[derive(Default)]
@@ -30,12 +34,21 @@ pub(super) struct Link {
     pub(super) bound: Option<Rc<Statement>>,
     /// It is not the first primary, which has every statement of the session without a list of them.
     pub(super) is_later: bool,
+    pub(super) is_pooled: bool,
     /// It has been given all that it could prepare.
     pub(super) has_all: bool,
     /// The statement that it has just prepared with other types than the client knows.
     pub(super) outdated: Option<Name>,
     /// The settings of the session that it has.
     settings: Option<(u64, [Option<Settings>; 2])>,
+    /// Hash of the settings under which it parses statements. None outside a pool, and once the session has changed them.
+    pub(super) plan_context: Option<u64>,
+    /// The shared copy that stands in for the statement which the next message names.
+    pub(super) alias: Option<PlanKey>,
+    /// A message that is not yet answered may remove one of the session's statements.
+    pub(super) may_drop_statements: bool,
+    /// Settings from the client's startup packet that a `RESET` has taken away.
+    pub(super) lacking: Vec<Name>,
     /// The error with which the server has ended the connection.
     pub(super) last_words: Option<Vec<u8>>,
 }
@@ -56,12 +69,52 @@ impl Link {
             .is_some_and(|known| known.is(statement))
     }
 
-    /// Takes note of a statement that it has prepared or described.
-    pub(super) fn list(&mut self, statement: &Statement) {
-        if self.is_later && !statement.name.is_empty() {
+    /// Takes note of a statement that it has prepared, either as a shared copy or under the client's name.
+    pub(super) fn list(&mut self, statement: &Statement, key: Option<PlanKey>) {
+        if let Some(key) = key {
+            self.backend.plans.confirm(key);
+        } else if self.is_later && !statement.name.is_empty() {
             self.backend
                 .prepared
                 .insert(statement.name.clone(), Prepared::of(statement));
+        }
+    }
+
+    /// The key of a shared copy that would mean the same as this statement, if there can be one.
+    pub(super) fn plan_key(&self, statement: &Statement, effects: Effects, catalog: u64) -> Option<PlanKey> {
+        let context = self.plan_context.filter(|_| effects & (FOLDS | LISTS) == 0)?;
+        Some(PlanKey::new(statement.identity()?, context ^ catalog))
+    }
+
+    /// Runs one of the proxy's statements, which stays prepared if the connection is pooled.
+    pub(super) fn run_kept(&mut self, text: &str, parameters: &[&[u8]]) {
+        match self.is_pooled.then(|| self.backend.settings.plan_context()) {
+            Some(context) => self
+                .backend
+                .plans
+                .run(&mut self.peer.output, text, context, parameters),
+            None => inspection::run(&mut self.peer.output, text, parameters),
+        }
+    }
+
+    /// Sends the Sync that ends one of the proxy's exchanges.
+    pub(super) fn end_own(&mut self, own: Own) {
+        inspection::sync(&mut self.peer.output);
+        self.exchange.begin_own(own);
+    }
+
+    /// Records that it has these settings and nothing else.
+    pub(super) fn has_exactly(&mut self, settings: Assignments) {
+        self.plan_context = Some(settings.plan_context());
+        (self.backend.settings, self.backend.cleanup) = (settings, Cleanup::Nothing);
+    }
+
+    /// Applies settings in an exchange of their own.
+    pub(super) fn assign(&mut self, settings: &Assignments) {
+        if !settings.is_empty() {
+            let [names, values] = settings.lists();
+            self.run_kept(inspection::SET, &[&names, &values]);
+            self.end_own(Own::Restore);
         }
     }
 
@@ -86,8 +139,7 @@ impl Link {
 
     /// Ends an exchange of the proxy whose result does not matter.
     pub(super) fn sync(&mut self) {
-        inspection::sync(&mut self.peer.output);
-        self.exchange.begin_own(Own::Other);
+        self.end_own(Own::Other);
     }
 
     pub(super) fn is_gone(&self) -> bool {
@@ -101,7 +153,7 @@ impl Link {
     }
 
     /// Gives it the settings of the session, unless it has them. `is_alike` if its defaults are those of the session.
-    pub(super) fn restore(&mut self, state: &SessionState, statements: &Statements, is_alike: bool) {
+    pub(super) fn restore(&mut self, state: &SessionState, is_alike: bool) {
         let wanted = (state.told_changes, state.settings());
         let has =
             (self.settings.as_ref()).map(|(told, settings)| (*told, settings.each_ref().map(Option::as_ref)));
@@ -111,27 +163,22 @@ impl Link {
         let (is_first, all) = (has.is_none(), state.assignments(&self.backend, is_alike));
         self.settings = Some((wanted.0, wanted.1.map(Option::<&Settings>::cloned)));
         self.exchange.forget_unnamed();
-        let is_used = self.backend.cleanup != Cleanup::Nothing;
-        self.backend.require(Cleanup::Reset);
-        if is_used && is_first {
-            let last = self.backend.context.take();
-            self.hand_over(
-                &all,
-                statements,
-                last.is_some_and(|(catalog, last)| Some(catalog) == state.catalog() && last == all),
-            );
+        self.plan_context = self.is_pooled.then(|| all.plan_context());
+        if !is_first {
+            Command::Query.write(&mut self.peer.output, &[inspection::RESET.as_bytes()]);
+            self.exchange.begin_own(Own::Restore);
+            self.assign(&all);
+            self.backend.ran |= SETS;
+        } else if let Some(last) = self.backend.catalog.replace(state.catalog()) {
+            // This bounds the time for which the effects of code that the catalog did not know can survive.
+            if last != state.catalog() {
+                self.backend.require(Cleanup::Discard);
+            }
+            self.hand_over(&all);
         } else {
-            if !is_first {
-                Command::Query.write(&mut self.peer.output, &[inspection::RESET.as_bytes()]);
-                self.exchange.begin_own(Own::Restore);
-            }
-            if !all.is_empty() {
-                inspection::run(&mut self.peer.output, inspection::SET, &all.parameters());
-                inspection::sync(&mut self.peer.output);
-                self.exchange.begin_own(Own::Restore);
-            }
+            self.assign(&all);
         }
-        self.backend.context = state.catalog().filter(|_| is_first).map(|catalog| (catalog, all));
+        self.backend.settings = all;
     }
 
     /// Makes sure that its login has not given it a setting that the session lacks.
@@ -144,10 +191,21 @@ impl Link {
         }
     }
 
-    pub(super) fn prepare(&mut self, statement: &Rc<Statement>) {
-        statement.prepare(&mut self.peer.output);
-        inspection::sync(&mut self.peer.output);
-        self.exchange.begin_own(Own::Prepare(Rc::clone(statement)));
+    /// Prepares and describes a shared copy of the statement, or without a key the statement under the client's name.
+    pub(super) fn write_statement(&mut self, statement: &Statement, key: Option<PlanKey>) {
+        let out = &mut self.peer.output;
+        if let Some(key) = key {
+            self.backend.plans.make_room(key, out);
+            statement.prepare(out, frame::text(&mut &key.name()[..]));
+        } else {
+            Target::Statement(&statement.name).write(out, Command::Close);
+            statement.prepare(out, &statement.name);
+        }
+    }
+
+    pub(super) fn prepare(&mut self, statement: &Rc<Statement>, key: Option<PlanKey>) {
+        self.write_statement(statement, key);
+        self.end_own(Own::Prepare(Rc::clone(statement), key));
     }
 
     pub(super) fn close(&mut self, name: &[u8]) {
@@ -172,6 +230,7 @@ impl Link {
 
     /// Makes the open transaction fail, as an error of its own statement would have.
     pub(super) fn fail_transaction(&mut self) {
+        self.lacking.clear();
         Target::Portal(b"bellwether: a read has failed elsewhere")
             .write(&mut self.peer.output, Command::Describe);
         Command::Sync.write(&mut self.peer.output, &[]);

@@ -1,6 +1,6 @@
 //! The message types of a running session. No other file of the session knows their letters.
 
-use bytes::BytesMut;
+use bytes::{BufMut as _, BytesMut};
 
 use crate::frame::{self, Message};
 
@@ -129,6 +129,22 @@ impl<'a> Target<'a> {
             Self::Statement(name) => command.write(out, &[b"S", name, &[0]]),
             Self::Portal(name) => command.write(out, &[b"P", name, &[0]]),
         }
+    }
+}
+
+/// Copies a Bind or a Describe, or the beginning of a long one, with another name for its statement. That name ends with a zero.
+pub(super) fn write_renamed(out: &mut BytesMut, message: Message<'_>, name: &[u8]) {
+    let content = message.content();
+    let start = match Command::of(message) {
+        Command::Bind => frame::text(&mut &*content).len() + 1,
+        _ => 1,
+    };
+    let (before, mut after) = content.split_at(start.min(content.len()));
+    frame::text(&mut after);
+    out.put_u8(message.kind());
+    out.put_u32((4 + before.len() + name.len() + after.len() + message.missing()) as u32);
+    for part in [before, name, after] {
+        out.extend_from_slice(part);
     }
 }
 

@@ -8,6 +8,7 @@
 //! the answer. A session goes on at another server only with all that it had.
 
 mod answers;
+mod assignments;
 mod backend;
 mod client;
 mod exchange;
@@ -16,8 +17,10 @@ mod handover;
 mod inspection;
 mod lending;
 mod link;
+mod login_settings;
 mod message;
 mod peer;
+mod plans;
 mod reads;
 mod refusal;
 mod repeat;
@@ -43,9 +46,11 @@ use self::residue::Cleanup;
 use self::repeat::Unanswered;
 use self::state::SessionState;
 use self::statements::Statements;
-use crate::effects::{BEGINS, DERIVED, DIFFERS, Effects, LISTENS, NEEDS_PRIMARY, RECALLS, UNKNOWN, WRITES};
+use crate::effects::{
+    BEGINS, CALLS, DERIVED, DIFFERS, Effects, LISTENS, NEEDS_PRIMARY, RECALLS, UNKNOWN, WRITES,
+};
 
-use crate::sql::{Kind, Traits};
+use crate::sql::{Kind, Tail, Traits};
 use crate::{Catalog, Obstacle, Report};
 
 /// Size of a full buffer, of the longest message that is passed on in one piece, and of what is kept back of a replica's answer.
@@ -184,6 +189,8 @@ pub enum Hindrance {
     Volatile(String),
     /// The session has a short `idle_in_transaction_session_timeout`.
     IdleTimeout,
+    /// The session's role may not run one of the proxy's statements, as this message from the server says.
+    Privilege(String),
 }
 
 /// What the open transaction has done.
@@ -209,6 +216,8 @@ pub struct Session {
     request: Request,
     /// Of the unit's text, if that has been read already.
     lexed: Option<Traits>,
+    /// Of the statement that is being passed on, if that is too long to be analysed.
+    tail: Option<Tail>,
     /// Effects of the statement that waits, while transactions are held.
     next: Effects,
     unanswered: Unanswered,
@@ -241,6 +250,7 @@ impl Session {
             transaction: Transaction::default(),
             request: Request::default(),
             lexed: None,
+            tail: None,
             next: 0,
             unanswered: Unanswered::default(),
             prepares_to_move: false,
@@ -494,21 +504,23 @@ impl Session {
     }
 
     fn move_to(&mut self, role: Role, backend: Backend) {
-        let (is_new, is_pooled) = (backend.cleanup == Cleanup::Nothing, self.lending.is_some());
+        let (is_new, is_pooled) = (backend.catalog.is_none(), self.lending.is_some());
         let mut link = Link::new(backend);
-        link.is_later = true;
+        (link.is_later, link.is_pooled) = (true, is_pooled);
         link.code_check.clone_from(&self.state.code_check);
         // A replica that lags has older code than the catalog, so even its first session needs the check of a handover.
-        if is_pooled && role == Role::Replica {
+        if is_pooled && role == Role::Replica && is_new && link.code_check.is_some() {
+            (link.backend.catalog, link.backend.ran) = (Some(self.state.catalog()), CALLS);
             link.backend.require(Cleanup::Reset);
         }
         if role == Role::Primary {
             link.is_untold = is_pooled;
             self.statements.forget_unkept();
-            link.restore(&self.state, &self.statements, is_pooled);
+            link.restore(&self.state, is_pooled);
             if self.listens() {
                 inspection::listen(&self.state.channels, &mut link.peer.output);
                 link.exchange.begin_own(Own::Restore);
+                link.backend.require(Cleanup::Reset);
             }
             self.state.moved(is_new);
             (self.lacks_last_value, self.is_primary_spared) = (self.state.last_value.is_some(), false);

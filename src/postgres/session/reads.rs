@@ -22,6 +22,8 @@ pub(super) struct Read {
     /// Its prepared statement, if that has a name.
     name: Name,
     effects: Effects,
+    /// Version of the catalog by which it was judged.
+    catalog: u64,
 }
 
 impl Session {
@@ -62,7 +64,10 @@ impl Session {
     /// Decides about the unit with which the input begins. It stays new while it may become a read: no server answers before a
     /// Sync or a Flush.
     pub(super) fn plan(&mut self, input: &[u8], conditions: &Conditions<'_>) -> Stage {
-        let mut read = Read::default();
+        let mut read = Read {
+            catalog: conditions.catalog.version,
+            ..Read::default()
+        };
         let (mut portal, mut has_parsed, mut has_executed, mut is_flushed) = (None, false, false, false);
         let is_synced =
             (self.primary.as_ref()).is_none_or(|primary| primary.exchange.unsynced() == Unsynced::Nothing);
@@ -145,6 +150,20 @@ impl Session {
         self.request.decline(why);
     }
 
+    /// True if the waiting request is a read that was [declined](Self::decline).
+    #[must_use]
+    pub fn can_reconsider(&self) -> bool {
+        self.request.is_declined()
+    }
+
+    /// Offers that read again.
+    pub fn reconsider(&mut self) {
+        if self.can_reconsider() {
+            self.request.take_declined();
+            self.request.enter(Stage::New);
+        }
+    }
+
     /// Lets the read go to the replica.
     pub fn use_replica(&mut self) {
         let (Stage::Offered(read), Some(_)) = (self.request.stage(), &self.replica) else {
@@ -191,8 +210,9 @@ impl Session {
         let Some(replica) = &mut self.replica else {
             return self.decline(Obstacle::NoReplica);
         };
-        replica.restore(&self.state, &self.statements, false);
+        replica.restore(&self.state, false);
         replica.compare(&self.state);
+        replica.alias = None;
         if !read.name.is_empty()
             && let Some(statement) = self
                 .statements
@@ -207,7 +227,10 @@ impl Session {
             for (name, _) in closed {
                 replica.close(&name);
             }
-            replica.prepare(statement);
+            replica.alias = replica.plan_key(statement, read.effects, read.catalog);
+            if !replica.alias.is_some_and(|key| replica.backend.plans.touch(key)) {
+                replica.prepare(statement, replica.alias);
+            }
         }
         self.request.enter(Stage::Preparing(read.length));
     }

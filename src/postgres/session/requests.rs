@@ -4,18 +4,21 @@ use std::rc::Rc;
 
 use bytes::Buf as _;
 
-use super::exchange::{Owed, Own, Subject, Unsynced};
-use super::greeting::APPLICATION;
-use super::inspection::{self, Assignments};
+use super::exchange::{Binding, Owed, Own, Subject, Unsynced};
+use super::inspection;
 use super::lending::Drawn;
 use super::link::Link;
-use super::message::{Command, Response, Status, Target, begins_with_text};
+use super::message::{Command, Response, Status, Target, begins_with_text, write_renamed};
+use super::residue::Cleanup;
 use super::statements::{self, Statement};
+use super::supply::Supplied;
 use super::{Conditions, PIECE, Role, Session, Stage, Step};
 use crate::Report;
-use crate::effects::{BEGINS, DEFINES, Effects, HIDDEN, ISOLATES, NEEDS_PRIMARY, PARTS, RECALLS, WRITES};
+use crate::effects::{
+    BEGINS, BINDS_SETTINGS, DEFINES, Effects, HIDES, ISOLATES, NEEDS_PRIMARY, PARTS, RECALLS, WRITES,
+};
 use crate::frame::{self, Message};
-use crate::sql::{Kind, Traits};
+use crate::sql::{Kind, Tail, Traits};
 
 /// Longest text of SQL that is read to its end.
 const MAX_TEXT: usize = 1 << 20;
@@ -23,6 +26,9 @@ const MAX_TEXT: usize = 1 << 20;
 impl Session {
     pub(super) fn take_requests(&mut self, conditions: &Conditions<'_>) -> Step {
         loop {
+            if self.tail.is_some() {
+                self.search_tail();
+            }
             if self.request.has_ended()
                 || !self
                     .client
@@ -58,6 +64,21 @@ impl Session {
         }
     }
 
+    /// Looks at the piece of a long statement that is about to be passed on.
+    fn search_tail(&mut self) {
+        let left = self.client.rest.0;
+        if left == 0 {
+            self.tail = None;
+        }
+        if let (Some(tail), Some(primary)) = (&mut self.tail, &self.primary)
+            && !primary.peer.is_full()
+            && tail.may_set(&self.client.input[..left.min(self.client.input.len())])
+        {
+            self.state.residue.add(HIDES);
+            self.tail = None;
+        }
+    }
+
     /// True while the primary answers the proxy. Begins an inspection that is due.
     fn is_primary_occupied(&mut self, conditions: &Conditions<'_>) -> bool {
         let Some(primary) = &mut self.primary else {
@@ -67,16 +88,9 @@ impl Session {
         if self.status != Status::Idle || primary.exchange.is_working() || primary.exchange.owes_proxy() {
             return primary.exchange.owes_proxy();
         }
-        if std::mem::take(&mut self.state.lacks_application) && primary.backend.is_anonymous {
-            let mut name = Assignments::default();
-            name.add(APPLICATION, &self.state.application);
-            inspection::run(&mut primary.peer.output, inspection::SET, &name.parameters());
-            primary.sync();
-        }
         let due = if let Some(carries_value) = self.lending.as_mut().and_then(|lending| lending.asks.take()) {
             if carries_value {
-                inspection::ask_last_value(&mut primary.peer.output);
-                primary.exchange.begin_own(Own::LastValue(None));
+                inspection::ask_last_value(primary);
             } else if self.state.residue.unknown() == 0 {
                 primary.sync();
             }
@@ -86,8 +100,7 @@ impl Session {
             && !self.state.residue.is_pinned_for_good()
         {
             if self.state.has_drawn() {
-                inspection::ask_last_value(&mut primary.peer.output);
-                primary.exchange.begin_own(Own::LastValue(None));
+                inspection::ask_last_value(primary);
             }
             self.state.due_in_pause(conditions.is_catalog_current)
         } else if primary.exchange.is_quiet()
@@ -109,19 +122,36 @@ impl Session {
 
     pub(super) fn inspect(&mut self, parts: Effects, is_for_read: bool, conditions: &Conditions<'_>) {
         if let Some(primary) = &mut self.primary {
-            let mut question = self.state.question(parts, is_for_read, conditions.catalog);
-            question.send(&mut primary.peer.output);
-            primary.exchange.begin_own(Own::Inspect(Box::new(question)));
+            self.state.login.apply_again(primary);
+            self.state
+                .question(parts, is_for_read, conditions.catalog)
+                .send(primary);
         }
     }
 
     /// Handles the first message. Returns the number of bytes that are done with.
     fn take_request(&mut self, input: &[u8], conditions: &Conditions<'_>) -> Result<usize, Step> {
-        let enough = if begins_with_text(input) { MAX_TEXT } else { PIECE };
+        let enough = if begins_with_text(input) && !self.request.is_skipping() {
+            MAX_TEXT
+        } else {
+            PIECE
+        };
         let Ok(message) = Message::first(input, enough) else {
             self.end(&Report::MALFORMED);
             return Err(Step::End);
         };
+        // The rest of a long statement stays in the socket until there is a connection for it, so that waiting costs little memory.
+        if message.is_none()
+            && enough == MAX_TEXT
+            && input.len() >= PIECE
+            && !self.is_busy()
+            && !self.is_untracked
+            && !self.request.is_cancelled()
+            && !self.client.is_closed
+        {
+            self.client.is_starved = false;
+            return Err(Step::Primary);
+        }
         self.client.is_starved = message.is_none();
         let message = message.ok_or(Step::Wait)?;
         if Command::of(message) == Command::Terminate {
@@ -146,21 +176,30 @@ impl Session {
         if self.request.is_cancelled() && !self.request.is_skipping() {
             self.refuse(&Report::CANCELLED);
         }
-        if self.is_aborted() && !self.request.is_skipping() {
-            self.answer_aborted(message);
-        }
         if self.request.is_skipping() {
             if self.client.is_full() {
                 return Err(Step::Wait);
             }
-            self.skip(message, &input[message.bytes().len()..], conditions);
+            self.skip(message, conditions);
             self.client.rest = (message.missing(), false);
             return Ok(message.bytes().len());
         }
         self.route(message, input, conditions)?;
         let mut primary = self.primary.take().ok_or(Step::Primary)?;
         if primary.is_later {
-            if primary.holds_back(message) || !self.supply(&mut primary, message, conditions) {
+            let supplied = if primary.holds_back(message) {
+                Supplied::Soon
+            } else {
+                self.supply(&mut primary, message, conditions)
+            };
+            if supplied == Supplied::No && self.can_change_connection() && !primary.exchange.is_working() {
+                self.request.enter(Stage::ForPrimary);
+                return Err(Step::Primary);
+            }
+            if supplied == Supplied::No {
+                self.end(&Report::NOT_RESET);
+            }
+            if supplied != Supplied::Yes {
                 self.primary = Some(primary);
                 return Err(Step::Wait);
             }
@@ -172,6 +211,12 @@ impl Session {
             self.unanswered.begin();
         }
         self.send(&mut primary, Role::Primary, message, conditions);
+        if message.missing() > 0 && enough == MAX_TEXT {
+            self.tail = Some(Tail::after(message.bytes()));
+            if conditions.catalog.keeps_session_data() {
+                primary.backend.require(Cleanup::Close);
+            }
+        }
         (self.primary, self.is_primary_spared) = (Some(primary), false);
         self.request.enter(Stage::New);
         self.client.rest = (message.missing(), true);
@@ -188,7 +233,11 @@ impl Session {
                     Command::of(message),
                     Command::Query | Command::Parse | Command::Bind
                 );
-            if primary.peer.is_full() || (conditions.is_held && begins_unit && primary.exchange.owes_client())
+            // An earlier `DISCARD ALL` must not erase what is found in the tail of a long statement.
+            if primary.peer.is_full()
+                || ((conditions.is_held || message.missing() > 0)
+                    && begins_unit
+                    && primary.exchange.owes_client())
             {
                 return Err(Step::Wait);
             }
@@ -237,6 +286,7 @@ impl Session {
                     && let Some(value) = self.state.last_value
                 {
                     inspection::restore_last_value(value, &mut primary.peer.output);
+                    primary.backend.require(Cleanup::Reset);
                     primary.exchange.begin_own(Own::Other);
                 }
                 if primary.exchange.owes_proxy() {
@@ -304,12 +354,7 @@ impl Session {
 
     /// Tells the client that a unit has ended which the primary has not seen.
     pub(super) fn end_unit(&mut self) {
-        let status = if self.is_aborted() {
-            Status::Failed
-        } else {
-            self.status
-        };
-        Response::Ready.write(&mut self.client.output, &[&[status as u8]]);
+        Response::Ready.write(&mut self.client.output, &[&[self.status as u8]]);
         self.request.finish();
     }
 
@@ -321,7 +366,7 @@ impl Session {
         conditions: &Conditions<'_>,
     ) {
         let owed = (!self.is_untracked)
-            .then(|| self.owed_for(message, conditions))
+            .then(|| self.owed_for(link, message, conditions))
             .flatten();
         let mut only_begins = false;
         if role == Role::Primary
@@ -329,11 +374,13 @@ impl Session {
         {
             let is_harmless = match &owed {
                 Some(Owed::Query(Some(traits))) => is_harmless(traits, conditions),
-                Some(Owed::Bind(name, _)) => self.upcoming(Some(link), name).is_some_and(|statement| {
-                    let traits = statement.traits(conditions.catalog);
-                    only_begins = traits.effects == BEGINS && link.exchange.unsynced() < Unsynced::Begin;
-                    is_harmless(&traits, conditions)
-                }),
+                Some(Owed::Bind(Binding { statement: name, .. })) => {
+                    self.upcoming(Some(link), name).is_some_and(|statement| {
+                        let traits = statement.traits(conditions.catalog);
+                        only_begins = traits.effects == BEGINS && link.exchange.unsynced() < Unsynced::Begin;
+                        is_harmless(&traits, conditions)
+                    })
+                }
                 _ => {
                     matches!(
                         Command::of(message),
@@ -348,19 +395,26 @@ impl Session {
             };
             self.unanswered.add(message, is_harmless);
         }
+        let mut alias = None;
         if let Some(owed) = owed {
-            if let Owed::Bind(name, _) | Owed::Describe(Subject::Statement(name)) = &owed
-                && name.is_empty()
-                && !link.exchange.has_unnamed()
+            if let Owed::Bind(Binding { statement: name, .. }) | Owed::Describe(Subject::Statement(name)) =
+                &owed
             {
-                self.repair_unnamed(link, role);
+                if !name.is_empty() {
+                    alias = link.alias;
+                } else if !link.exchange.has_unnamed() {
+                    self.repair_unnamed(link, role);
+                }
             }
             link.exchange.expect(owed);
             if only_begins {
                 link.exchange.only_begins();
             }
         }
-        link.peer.output.extend_from_slice(message.bytes());
+        match alias {
+            Some(key) => write_renamed(&mut link.peer.output, message, &key.name()),
+            None => link.peer.output.extend_from_slice(message.bytes()),
+        }
     }
 
     /// Gives a server the unnamed statement of the session.
@@ -374,11 +428,11 @@ impl Session {
         link.exchange.expect(Owed::Repair);
         if let Some(unnamed) = unnamed.filter(|unnamed| role == Role::Replica && unnamed.is_described()) {
             Target::Statement(b"").write(&mut link.peer.output, Command::Describe);
-            link.exchange.expect(Owed::Check(Rc::clone(unnamed)));
+            link.exchange.expect(Owed::Check(Rc::clone(unnamed), None));
         }
     }
 
-    fn owed_for(&mut self, message: Message<'_>, conditions: &Conditions<'_>) -> Option<Owed> {
+    fn owed_for(&mut self, link: &Link, message: Message<'_>, conditions: &Conditions<'_>) -> Option<Owed> {
         let mut content = message.content();
         let subject = || match Target::of(message) {
             Some(Target::Statement(mut name)) => Subject::Statement(statements::name(&mut name)),
@@ -398,8 +452,22 @@ impl Session {
                 ))
             }
             Command::Bind => {
-                let is_unnamed = frame::text(&mut content).is_empty();
-                Owed::Bind(statements::name(&mut content), is_unnamed)
+                let has_unnamed_portal = frame::text(&mut content).is_empty();
+                let statement = statements::name(&mut content);
+                let known = self
+                    .upcoming(Some(link), &statement)
+                    .or_else(|| self.statements.get(&statement));
+                let is_needed =
+                    known.is_some_and(|known| known.traits(conditions.catalog).has(BINDS_SETTINGS));
+                Owed::Bind(Binding {
+                    statement,
+                    has_unnamed_portal,
+                    content: if is_needed {
+                        message.content().into()
+                    } else {
+                        Box::default()
+                    },
+                })
             }
             Command::Describe => Owed::Describe(subject()),
             Command::Close => Owed::Close(subject()),
@@ -427,7 +495,7 @@ impl Session {
             traits.kind = Kind::Write;
             // The rest of a script may set anything.
             traits.effects |= if message.missing() > 0 && traits.statements > 1 {
-                HIDDEN | DEFINES
+                conditions.catalog.unreadable() | DEFINES
             } else {
                 PARTS | WRITES
             };

@@ -6,9 +6,11 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::assignments::Assignments;
 use super::backend::Backend;
-use super::greeting::{APPLICATION, FORMATS, Greeting};
-use super::inspection::{Assignments, Findings, Question, ROLES, Settings};
+use super::greeting::{FORMATS, Greeting};
+use super::inspection::{Findings, Question, ROLES, Settings};
+use super::login_settings::LoginSettings;
 use super::residue::Residue;
 use crate::Catalog;
 use crate::code_check::CodeCheck;
@@ -64,11 +66,11 @@ pub(super) struct SessionState {
     is_resetting: bool,
     /// The statement that runs sets something.
     is_setting: bool,
-    /// It may have settings or a role that a new login would not have.
-    has_set: bool,
-    /// The `application_name` of its login, and whether a reset has taken that away.
-    pub(super) application: Name,
-    pub(super) lacks_application: bool,
+    /// The client has set something since its login or its last `DISCARD ALL`.
+    pub(super) has_set: bool,
+    /// A new login would get other defaults from its role or database.
+    has_old_defaults: bool,
+    pub(super) login: LoginSettings,
     spent: u8,
     /// What `lastval` gave at the last inspection in a pause, and whether it may have changed since.
     pub(super) last_value: Option<i64>,
@@ -83,7 +85,7 @@ pub(super) struct SessionState {
 impl SessionState {
     pub(super) fn new(told: Greeting) -> Self {
         Self {
-            application: told.value(APPLICATION).unwrap_or_default().into(),
+            login: LoginSettings::new(&told, Vec::new()),
             told,
             ..Self::default()
         }
@@ -153,8 +155,9 @@ impl SessionState {
         self.is_catalog_current = is_current;
         if std::mem::replace(&mut self.catalog, catalog.version) != catalog.version {
             self.code_check.clone_from(&catalog.check);
+            self.login.note_midway(&catalog.resets);
             let logins = std::mem::replace(&mut self.logins, catalog.logins());
-            self.has_set |= logins != 0 && logins != self.logins;
+            self.has_old_defaults |= logins != 0 && logins != self.logins;
             (self.is_proven, self.is_stale, self.in_transaction) = (false, true, None);
         }
     }
@@ -170,7 +173,7 @@ impl SessionState {
             (self.findings.own, self.is_stale) = (Settings::default(), true);
         }
         self.residue.discard();
-        self.has_set = false;
+        (self.has_set, self.has_old_defaults) = (false, false);
         (self.channels, self.last_value, self.has_drawn) = (Vec::new(), None, false);
     }
 
@@ -311,10 +314,7 @@ impl SessionState {
 
     /// What a connection has to be given after its login or a reset. `is_alike` if it has the defaults of the session anyway.
     pub(super) fn assignments(&self, backend: &Backend, is_alike: bool) -> Assignments {
-        let mut all = Assignments::default();
-        if backend.is_anonymous && !self.application.is_empty() {
-            all.add(APPLICATION, &self.application);
-        }
+        let mut all = self.login.assignments(|_| backend.is_anonymous);
         for ((name, told), own) in FORMATS
             .iter()
             .zip(&self.told.formats)
@@ -324,7 +324,7 @@ impl SessionState {
                 all.add(name, told);
             }
         }
-        if self.has_set || !is_alike {
+        if self.has_old_defaults || !is_alike {
             for (name, digits) in self
                 .settings()
                 .into_iter()
@@ -333,13 +333,20 @@ impl SessionState {
             {
                 all.add_digits(name, digits);
             }
+        } else if self.has_set {
+            // Only these can differ from what the connection has anyway.
+            let may_be_set =
+                |name: &Name| self.names.contains(name) || name.contains(&b'.') || ROLES.contains(&&**name);
+            for (name, digits) in self.found().own.iter().filter(|(name, _)| may_be_set(name)) {
+                all.add_digits(name, digits);
+            }
         }
         all
     }
 
-    /// Version of the catalog, if that is current.
-    pub(super) fn catalog(&self) -> Option<u64> {
-        self.is_catalog_current.then_some(self.catalog)
+    /// Version of the catalog that was last seen.
+    pub(super) const fn catalog(&self) -> u64 {
+        self.catalog
     }
 
     /// True if an inspection would lack the names of the settings that its last code has set.
@@ -355,7 +362,6 @@ impl SessionState {
     pub(super) fn tell(&mut self, message: Message<'_>) {
         let before = self.told.formats.clone();
         self.told.note(message);
-        self.lacks_application = !self.application.is_empty() && self.told.value(APPLICATION) == Some(b"");
         self.told_changes += u64::from(before != self.told.formats);
     }
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use aws_lc_rs::digest;
 use bytes::BytesMut;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -30,6 +31,7 @@ pub(super) struct Statement {
     /// A replica has other types for it.
     pub(super) has_changed: Cell<bool>,
     is_understood: bool,
+    identity: OnceCell<u128>,
 }
 
 impl Statement {
@@ -49,6 +51,7 @@ impl Statement {
             shape: Default::default(),
             has_changed: Cell::new(false),
             types: OnceCell::new(),
+            identity: OnceCell::new(),
             is_understood,
         })
     }
@@ -88,11 +91,26 @@ impl Statement {
         known.get() == Some(hash)
     }
 
-    /// Writes a Close, a Parse and a Describe.
-    pub(super) fn prepare(&self, out: &mut BytesMut) {
-        let mut rest = self.parse.as_deref().map_or(&[][..], |parse| &parse[5..]);
-        let (name, text) = (frame::text(&mut rest), frame::text(&mut rest));
-        Target::Statement(name).write(out, Command::Close);
+    /// What the statement has in common with its equals in other sessions. None until a server has described it completely.
+    pub(super) fn identity(&self) -> Option<u128> {
+        let (types, columns) = (self.types.get()?, self.shape[0].get()?);
+        let parse = self
+            .parse
+            .as_deref()
+            .filter(|parse| parse.len() <= PIECE && self.is_understood && !self.has_changed.get())?;
+        Some(*self.identity.get_or_init(|| {
+            // The text may contain a user's input, which must not be able to imitate another statement.
+            let all = [text_and_types(parse).0, &[0], types, &columns.to_le_bytes()].concat();
+            let hash = digest::digest(&digest::SHA256, &all);
+            hash.as_ref()
+                .first_chunk()
+                .map_or(0, |half| u128::from_le_bytes(*half))
+        }))
+    }
+
+    /// Writes a Parse and a Describe under this name.
+    pub(super) fn prepare(&self, out: &mut BytesMut, name: &[u8]) {
+        let (text, declared) = self.parse.as_deref().map(text_and_types).unwrap_or_default();
         Command::Parse.write(
             out,
             &[
@@ -100,7 +118,7 @@ impl Statement {
                 &[0],
                 text,
                 &[0],
-                self.types.get().map_or(rest, |types| types),
+                self.types.get().map_or(declared, |types| types),
             ],
         );
         Target::Statement(name).write(out, Command::Describe);
@@ -116,44 +134,28 @@ impl Statement {
     }
 }
 
-/// A statement that a connection has. The default is one that is of no use.
+fn text_and_types(parse: &[u8]) -> (&[u8], &[u8]) {
+    let mut rest = &parse[5..];
+    frame::text(&mut rest);
+    (frame::text(&mut rest), rest)
+}
+
+/// A statement that a connection has under the client's name. The default is one that is of no use.
 #[derive(Default)]
 pub(super) struct Prepared {
     parse: Option<Arc<[u8]>>,
-    shape: [Option<u64>; 2],
 }
 
 impl Prepared {
     pub(super) fn of(statement: &Statement) -> Self {
         Self {
             parse: statement.parse.clone(),
-            shape: statement.shape.each_ref().map(Cell::get),
         }
     }
 
     pub(super) fn is(&self, statement: &Statement) -> bool {
         (self.parse.as_ref().zip(statement.parse.as_ref()))
             .is_some_and(|(one, other)| Arc::ptr_eq(one, other))
-    }
-
-    /// Takes over what has become known of the types of its statement.
-    pub(super) fn described(&mut self, statement: &Statement) {
-        if self.shape[0].is_none() && self.is(statement) {
-            *self = Self::of(statement);
-        }
-    }
-
-    /// Makes it the statement of another session, if that has the same text and types.
-    pub(super) fn adopt(&mut self, statement: &Statement) -> bool {
-        let ([columns, parameters], new) = (self.shape, Self::of(statement));
-        let is_same = columns.is_some()
-            && columns == new.shape[0]
-            && new.shape[1].is_none_or(|known| parameters == Some(known))
-            && self.parse == new.parse;
-        if is_same {
-            self.parse = new.parse;
-        }
-        is_same
     }
 }
 
@@ -210,11 +212,6 @@ impl Statements {
             [] => self.unnamed = None,
             _ => self.bytes -= self.named.remove(name).map_or(0, |statement| statement.size()),
         }
-    }
-
-    /// True if it has no named one.
-    pub(super) fn is_empty(&self) -> bool {
-        self.named.is_empty()
     }
 
     /// Forgets an unnamed one that was too long to be kept, so that its use cannot run that of another session.

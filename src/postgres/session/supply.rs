@@ -1,4 +1,7 @@
-//! Gives a primary the prepared statements of the session, each when a message needs it. They keep the client's names.
+//! Gives a primary what the client's next message needs, when the session has not been on this connection from its start.
+//!
+//! A statement is executed through a [shared copy](super::plans) where it can be. It is prepared under the client's name when SQL
+//! may refer to that name, as `EXECUTE`, `DEALLOCATE` and `pg_prepared_statements` do.
 //!
 //! Invariant: a statement that was prepared anew is used only after the server has shown that it has the columns which the client knows.
 
@@ -7,74 +10,86 @@ use std::rc::Rc;
 use super::exchange::{Owed, Unsynced};
 use super::inspection;
 use super::link::Link;
-use super::message::{Command, Status};
-use super::statements;
+use super::message::{Command, Status, Target};
+use super::plans::PlanKey;
+use super::statements::{self, Statement};
 use super::{Conditions, Session, Stage};
-use crate::effects::LISTS;
+use crate::effects::{
+    BINDS_SETTINGS, LISTS, PREPARES, REPARSES, RESETS_MIDWAY, SETS_ANY, TEMPORARY, TRANSIENT, releases,
+};
 use crate::frame::{self, Message};
-use crate::sql::{Name, Traits};
+use crate::sql::{ALL, Name, Traits};
+
+/// Whether a message can be sent.
+#[derive(PartialEq, Eq)]
+pub(super) enum Supplied {
+    Yes,
+    /// After the server's next responses.
+    Soon,
+    /// Not on this connection.
+    No,
+}
 
 /// What a message needs, and the server lacks.
 enum Lack {
-    Statement(Name),
+    LoginSettings,
+    /// The responses to everything that was sent before.
+    Responses,
+    Statement(Rc<Statement>, Option<PlanKey>),
     /// Any statement of this name, which is only removed or found taken. The real one might no longer be valid.
     Name(Name),
     All,
-    /// A list of statements without those of handovers.
+    /// A list of statements without the shared ones.
     CleanList,
+    /// A connection that has just logged in.
+    Login,
 }
 
 impl Session {
-    /// True if the primary has all that the message needs.
     pub(super) fn supply(
         &mut self,
         link: &mut Link,
         message: Message<'_>,
         conditions: &Conditions<'_>,
-    ) -> bool {
+    ) -> Supplied {
+        link.alias = None;
         if self.is_untracked || !link.exchange.takes_commands() {
-            return true;
+            return Supplied::Yes;
         }
         if link.exchange.is_being_supplied() {
-            return false;
+            return Supplied::Soon;
         }
-        if self.statements.is_empty() && !link.backend.has_resets {
-            return true;
-        }
+        link.may_drop_statements &= link.exchange.owes_client();
         let outdated = link.outdated.take();
-        let Some(lack) = self.lack(link, message, conditions) else {
-            return true;
+        let Err(lack) = self.check_message(link, message, conditions) else {
+            return Supplied::Yes;
         };
+        let is_synced = link.exchange.unsynced() == Unsynced::Nothing;
         // What came before may remove the statement.
         if link.exchange.owes_client() {
-            if link.exchange.unsynced() != Unsynced::Nothing {
+            if !is_synced {
                 link.flush();
             }
-            return false;
+            return Supplied::Soon;
         }
         // After a failure the server would skip a Query, and no Sync follows that.
-        let finish = if link.exchange.unsynced() == Unsynced::Nothing {
-            Link::split
-        } else {
-            Link::flush
-        };
+        let finish = if is_synced { Link::split } else { Link::flush };
         match lack {
-            Lack::Statement(name) if outdated.as_ref() == Some(&name) => {
+            Lack::Login => return Supplied::No,
+            Lack::Responses => {}
+            Lack::LoginSettings => self.state.login.apply_again(link),
+            Lack::Statement(statement, _) if outdated.as_ref() == Some(&statement.name) => {
                 link.fail_as_outdated();
-                return true;
+                return Supplied::Yes;
             }
-            Lack::Statement(name) => {
-                let Some(statement) = self.statements.get(&name) else {
-                    return true;
-                };
-                statement.prepare(&mut link.peer.output);
-                for owed in [
-                    Owed::Supply(name.clone()),
-                    Owed::Supply(name),
-                    Owed::Check(Rc::clone(statement)),
-                ] {
-                    link.exchange.expect(owed);
+            Lack::Statement(statement, key) => {
+                link.write_statement(&statement, key);
+                // One response for each Close, and one for the Parse.
+                match key {
+                    Some(_) => link.exchange.expect_aside(3),
+                    None => (0..2).for_each(|_| link.exchange.expect(Owed::Supply(statement.name.clone()))),
                 }
+                link.exchange.expect(Owed::Check(statement, key));
                 link.flush();
             }
             Lack::Name(name) => {
@@ -83,7 +98,8 @@ impl Session {
                 finish(link);
             }
             Lack::CleanList => {
-                link.close_resets();
+                link.exchange
+                    .expect_aside(link.backend.plans.close_all(&mut link.peer.output));
                 finish(link);
             }
             Lack::All => {
@@ -94,53 +110,129 @@ impl Session {
             }
         }
         self.request.enter(Stage::Admitted);
-        false
+        Supplied::Soon
     }
 
-    fn lack(&mut self, link: &Link, message: Message<'_>, conditions: &Conditions<'_>) -> Option<Lack> {
-        let (kind, mut content) = (Command::of(message), message.content());
-        match kind {
-            Command::Bind => _ = frame::text(&mut content),
-            Command::Describe => content = content.strip_prefix(b"S")?,
-            Command::Parse | Command::Query => self.lexed = Some(self.lex(message, conditions)),
-            _ => return None,
-        }
-        let name = if kind == Command::Query {
-            Name::new()
-        } else {
-            statements::name(&mut content)
-        };
-        let own = |name: &Name| self.statements.get(name).filter(|_| !name.is_empty());
-        let is_missing = |name: &Name| own(name).is_some() && !link.backend.prepared.contains_key(name);
-        let of_text = |traits: &Traits| {
-            if traits.has(LISTS) && link.backend.has_resets {
-                return Some(Lack::CleanList);
+    /// Succeeds if the message can be sent now, and then records what it does to the connection.
+    fn check_message(
+        &mut self,
+        link: &mut Link,
+        message: Message<'_>,
+        conditions: &Conditions<'_>,
+    ) -> Result<(), Lack> {
+        let (command, mut content) = (Command::of(message), message.content());
+        let name = match command {
+            Command::Query | Command::FunctionCall => Name::new(),
+            Command::Parse => statements::name(&mut content),
+            Command::Bind => {
+                frame::text(&mut content);
+                statements::name(&mut content)
             }
-            if traits.has(LISTS)
-                && !link.has_all
-                && link.exchange.unsynced() == Unsynced::Nothing
-                && self.status != Status::Failed
-            {
-                return Some(Lack::All);
+            Command::Describe if let Some(Target::Statement(mut name)) = Target::of(message) => {
+                statements::name(&mut name)
             }
-            traits
-                .deallocated
-                .iter()
-                .find(|name| is_missing(name))
-                .cloned()
-                .map(Lack::Name)
+            _ => {
+                link.may_drop_statements |=
+                    command == Command::Close && matches!(Target::of(message), Some(Target::Statement(_)));
+                return Ok(());
+            }
         };
-        match kind {
-            Command::Parse if is_missing(&name) => Some(Lack::Name(name)),
-            Command::Parse | Command::Query => of_text(self.lexed.as_ref()?),
-            _ if own(&name).is_some_and(|statement| !link.has(statement)) => Some(Lack::Statement(name)),
-            _ => of_text(
-                &self
-                    .upcoming(Some(link), &name)
-                    .or_else(|| own(&name))?
-                    .traits(conditions.catalog),
-            ),
+        match command {
+            _ if !link.lacking.is_empty() => return Err(Lack::LoginSettings),
+            Command::FunctionCall => return Ok(()),
+            Command::Parse if self.is_missing(link, &name) => return Err(Lack::Name(name)),
+            Command::Parse | Command::Query => {
+                let traits = self.lex(message, conditions);
+                let result = self.check_text(link, &traits, command == Command::Query);
+                self.lexed = Some(traits);
+                return result;
+            }
+            _ => {}
         }
+        let own = self.statements.get(&name).filter(|_| !name.is_empty());
+        if let Some(statement) = own.filter(|statement| !link.has(statement)) {
+            let traits = statement.traits(conditions.catalog);
+            link.alias = link
+                .plan_key(statement, traits.effects, conditions.catalog.version)
+                .filter(|_| conditions.knows(&traits));
+            if link.may_drop_statements || !link.alias.is_some_and(|key| link.backend.plans.touch(key)) {
+                return Err(Lack::Statement(Rc::clone(statement), link.alias));
+            }
+        }
+        let Some(statement) = self.upcoming(Some(link), &name).or(own).cloned() else {
+            link.plan_context = None;
+            return Ok(());
+        };
+        let (traits, runs) = (statement.traits(conditions.catalog), command == Command::Bind);
+        match runs && traits.has(BINDS_SETTINGS) {
+            true => self.check_text(link, &traits.bound(message.content()), runs),
+            false => self.check_text(link, &traits, runs),
+        }
+    }
+
+    fn is_missing(&self, link: &Link, name: &Name) -> bool {
+        !name.is_empty() && self.statements.get(name).is_some() && !link.backend.prepared.contains_key(name)
+    }
+
+    /// The same for the SQL of the message, which it either `runs` or only prepares.
+    fn check_text(&mut self, link: &mut Link, traits: &Traits, runs: bool) -> Result<(), Lack> {
+        if traits.has(LISTS) && !link.backend.plans.is_empty() {
+            return Err(Lack::CleanList);
+        }
+        if traits.has(LISTS)
+            && !link.has_all
+            && link.exchange.unsynced() == Unsynced::Nothing
+            && self.status != Status::Failed
+        {
+            return Err(Lack::All);
+        }
+        if let Some(name) = traits.deallocated.iter().find(|name| self.is_missing(link, name)) {
+            return Err(Lack::Name(name.clone()));
+        }
+        if !runs {
+            return Ok(());
+        }
+        // The server refuses another size once its process has used a temporary table, whichever session that belonged to.
+        if link.backend.ran & (TEMPORARY | TRANSIENT) != 0
+            && traits.settings.iter().any(|name| **name == *b"temp_buffers")
+            && link.exchange.unsynced() < Unsynced::Begin
+            && self.can_change_connection()
+        {
+            return Err(Lack::Login);
+        }
+        if !traits.resets().is_empty() {
+            self.check_resets(link, traits)?;
+        }
+        link.may_drop_statements |= traits.has(releases(PREPARES));
+        if traits.has(REPARSES | SETS_ANY | TEMPORARY) {
+            link.plan_context = None;
+        } else if traits.has(TRANSIENT) {
+            // The new table may hide another of the same name, which the server would not notice in an existing plan.
+            link.plan_context = link.plan_context.map(|_| !link.backend.settings.plan_context());
+        }
+        Ok(())
+    }
+
+    fn check_resets(&mut self, link: &mut Link, traits: &Traits) -> Result<(), Lack> {
+        let taken = self.state.login.taken_by(traits.resets());
+        if link.backend.is_anonymous && !taken.is_empty() && self.lending.is_some() {
+            if traits.has(RESETS_MIDWAY) && self.state.login.note_midway(traits.resets()) {
+                return Err(Lack::Login);
+            }
+            // The next error has to be one that undoes this reset.
+            if link.exchange.has_unit_under_way() {
+                return Err(Lack::Responses);
+            }
+            (link.lacking, link.is_untold) = (taken, true);
+        }
+        if self.state.is_altered && traits.resets().iter().any(|name| **name == *ALL) {
+            link.plan_context = None;
+        }
+        Ok(())
+    }
+
+    pub(super) fn can_change_connection(&self) -> bool {
+        self.lending.is_some() && !self.has_transaction() && self.bond().is_none()
     }
 
     fn supply_all(&self, link: &mut Link) {
@@ -155,7 +247,7 @@ impl Session {
             if self.has_transaction() {
                 inspection::run(&mut link.peer.output, "savepoint bellwether", &[]);
             }
-            link.prepare(statement);
+            link.prepare(statement, None);
             if self.has_transaction() {
                 inspection::run(&mut link.peer.output, "rollback to bellwether", &[]);
                 inspection::run(&mut link.peer.output, "release bellwether", &[]);

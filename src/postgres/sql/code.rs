@@ -7,7 +7,9 @@ use squawk_lexer::TokenKind;
 use super::Traits;
 use super::token::{Name, Token, tokens};
 use crate::Catalog;
-use crate::effects::{DEFINES, DIFFERS, HIDDEN, READS_ANY, TEMPORARY, VOLATILE, WRITES};
+use crate::effects::{
+    DEFINES, DIFFERS, FOLDS, HIDDEN, READS_ANY, RESETS_MIDWAY, TEMPORARY, VOLATILE, WRITES,
+};
 
 /// Code in strings in code is followed this far.
 const MAX_DEPTH: u8 = 4;
@@ -97,10 +99,16 @@ impl Traits {
             let has_command = all.iter().filter_map(Token::string).any(|text| is_command(&text));
             match !has_command && are_harmless(variables, &all) {
                 true => self.add_strings(&all, catalog, depth),
-                false => self.effects |= HIDDEN | DEFINES,
+                false => self.add_unreadable(&all, catalog, depth),
             }
         }
+        if all.iter().any(Token::is_date) {
+            self.effects |= FOLDS;
+        }
         self.scan(&all, false, catalog);
+        if !self.resets().is_empty() {
+            self.effects |= RESETS_MIDWAY;
+        }
         self.statements = statements;
     }
 
@@ -109,9 +117,29 @@ impl Traits {
         match Beginning::of(expression) {
             Beginning::Harmless => self.add_strings(expression, catalog, depth),
             Beginning::Variable(name) => return Some(name),
-            Beginning::Unknown => self.effects |= HIDDEN | DEFINES,
+            Beginning::Unknown => self.add_unreadable(expression, catalog, depth),
         }
         None
+    }
+
+    /// Adds a statement that is put together from these tokens and from something unknown.
+    fn add_unreadable(&mut self, tokens: &[Token<'_>], catalog: &Catalog, depth: u8) {
+        self.effects |= catalog.unreadable() | DEFINES;
+        self.add_quoted_sets(tokens, catalog, depth);
+    }
+
+    /// Adds the strings that begin with `SET`, because the server can only be asked for a custom setting by its name.
+    pub(super) fn add_quoted_sets(&mut self, tokens: &[Token<'_>], catalog: &Catalog, depth: u8) {
+        for text in tokens
+            .iter()
+            .filter_map(Token::string)
+            .filter(|text| begins_with(text, &["set"]))
+        {
+            match is_harmless(&text) {
+                true => self.add_code(&text, catalog, depth + 1),
+                false => self.effects |= HIDDEN,
+            }
+        }
     }
 
     fn add_strings(&mut self, tokens: &[Token<'_>], catalog: &Catalog, depth: u8) {
@@ -190,6 +218,9 @@ fn begins_with(text: &str, words: &[&str]) -> bool {
     tokens(text).next().is_some_and(|word| word.is(words))
 }
 
+/// True if the beginning of a statement shows what it does to the session.
 fn is_harmless(text: &str) -> bool {
-    begins_with(text, HARMLESS_BEGINNINGS) || begins_with(text, WRITING)
+    (begins_with(text, &["set", "reset"]) && tokens(text).nth(1).is_some())
+        || begins_with(text, HARMLESS_BEGINNINGS)
+        || begins_with(text, WRITING)
 }

@@ -4,20 +4,25 @@
 
 mod code;
 mod remembered;
+mod set_config;
 mod settings;
+mod tail;
 #[cfg(test)]
 mod tests;
 mod token;
 
 use squawk_lexer::TokenKind;
 
+use self::settings::Changes;
+pub(crate) use self::settings::{ALL, affects_plans};
+pub(crate) use self::tail::Tail;
 pub(crate) use self::token::{Name, names};
 use self::token::{Token, tokens};
 use crate::Catalog;
 use crate::effects::{
-    BEGINS, CURSORS, DEFINES, DIFFERS, Effects, HIDDEN, HIDES, ISOLATES, LISTENS, LISTS, LOCKS,
-    NEEDS_PRIMARY, NEVER_ON_REPLICA, PARTS, PREPARES, RECALLS, SETS, SETS_ANY, TEMPORARY, TIMED, UNKNOWN,
-    UNSYNCS, WANTS_PRIMARY, WANTS_REPLICA, WRITES, releases,
+    BEGINS, CALLS, CURSORS, DEFINES, DIFFERS, Effects, FOLDS, HIDDEN, HIDES, ISOLATES, LISTENS, LISTS, LOCKS,
+    NEEDS_PRIMARY, NEVER_ON_REPLICA, PARTS, PREPARES, RECALLS, RESETS_MIDWAY, SETS, SETS_ANY, TEMPORARY,
+    TIMED, TRANSIENT, UNKNOWN, UNREADABLE, UNSYNCS, WANTS_PRIMARY, WANTS_REPLICA, WRITES, releases,
 };
 
 /// Why a read goes to the primary.
@@ -71,8 +76,8 @@ pub(crate) struct Traits {
     /// Settings that it may set, or that it reads although the catalog does not name them.
     pub(crate) settings: Vec<Name>,
     pub(crate) deallocated: Vec<Name>,
-    /// It makes a temporary function, as Sequelize does for each `findOrCreate`.
-    pub(crate) has_temporary_code: bool,
+    /// Boxed, because few statements have any.
+    changes: Option<Box<Changes>>,
     /// Hash of the names that make it [`UNKNOWN`].
     pub(crate) unknown: u64,
     /// Version of the catalog by which it was judged.
@@ -154,6 +159,14 @@ impl Traits {
         let has = |words: &[&str]| rest.iter().any(|token| token.is(words));
         let makes = |words: &[&str]| rest.iter().take(4).any(|token| token.is(words));
         let is_routine = &*first == b"create" && makes(&["function", "procedure"]);
+        if !self.resets().is_empty()
+            && !matches!(
+                &*first,
+                b"reset" | b"discard" | b"close" | b"unlisten" | b"deallocate"
+            )
+        {
+            self.effects |= RESETS_MIDWAY;
+        }
         let (kind, effects) = match &*first {
             b"select" | b"with" | b"values" | b"table" => (Kind::Read, 0),
             b"begin" | b"start" if has(&["repeatable", "serializable"]) => (Kind::Neutral, BEGINS | ISOLATES),
@@ -162,9 +175,16 @@ impl Traits {
             b"commit" if has(&["prepared"]) => (Kind::Write, 0),
             b"commit" | b"end" | b"rollback" | b"abort" | b"fetch" | b"move" => (Kind::Control, 0),
             // It leaves the role as it is.
-            b"reset" if has(&["all"]) => (Kind::Control, releases(SETS)),
-            b"set" | b"reset" => (Kind::Neutral, self.set(rest)),
-            // The answer to `DISCARD ALL` says more.
+            b"reset" if has(&["all"]) => {
+                self.add_reset(ALL);
+                (Kind::Control, releases(SETS))
+            }
+            b"set" | b"reset" => (Kind::Neutral, self.set(rest, &*first == b"reset")),
+            b"discard" if has(&["all"]) => {
+                self.add_reset(ALL);
+                self.add_reset(b"role");
+                (Kind::Control, releases(TEMPORARY | PREPARES))
+            }
             b"discard" => (Kind::Control, releases(TEMPORARY)),
             b"listen" => (Kind::Control, LISTENS),
             b"unlisten" => (Kind::Control, releases(LISTENS)),
@@ -177,9 +197,16 @@ impl Traits {
             b"declare" if has(&["hold"]) => (Kind::Write, CURSORS),
             b"prepare" | b"execute" => (Kind::Write, PARTS | LISTS),
             b"explain" if has(&["analyze", "analyse"]) => (Kind::Write, PARTS),
+            b"create"
+                if is_temporary(rest)
+                    && rest
+                        .windows(2)
+                        .any(|pair| pair[0].is(&["commit"]) && pair[1].is(&["drop"])) =>
+            {
+                (Kind::Write, TRANSIENT)
+            }
             b"create" if is_temporary(rest) => {
                 if is_routine {
-                    self.has_temporary_code = true;
                     self.add_body(rest, catalog, depth);
                 }
                 (Kind::Write, TEMPORARY)
@@ -206,11 +233,17 @@ impl Traits {
             self.scan(rest, kind == Kind::Read, catalog);
         }
         if &*first == b"call" && self.has(UNKNOWN) {
-            self.effects |= HIDDEN;
+            self.effects |= catalog.unreadable();
+        }
+        // A function that runs its argument may set what that names.
+        if self.effects & UNREADABLE == UNREADABLE && !only_names {
+            self.add_quoted_sets(rest, catalog, depth);
         }
     }
 
     fn scan(&mut self, tokens: &[Token<'_>], is_query: bool, catalog: &Catalog) {
+        let has_distinct =
+            std::cell::LazyCell::new(|| tokens.iter().any(|token| token.is(&["distinct", "operator"])));
         for (index, token) in tokens.iter().enumerate() {
             let effects = match token.kind {
                 TokenKind::QuotedIdent { uescape: true, .. } => HIDDEN,
@@ -221,16 +254,19 @@ impl Traits {
                     if is_query && matches!(token.kind, TokenKind::Ident) {
                         self.keyword(&name, tokens[..index].last(), rest);
                     }
-                    let marks = catalog.of_name(&name);
+                    let mut marks = catalog.of_name(&name);
                     self.if_written |= marks.written;
                     if arguments.is_some() && marks.called & UNKNOWN != 0 {
-                        self.unknown = xxhash_rust::xxh3::xxh3_64_with_seed(&name, self.unknown);
+                        match may_be_call(&tokens[..index], *has_distinct) {
+                            true => self.unknown = xxhash_rust::xxh3::xxh3_64_with_seed(&name, self.unknown),
+                            false => marks.called = 0,
+                        }
                     }
-                    self.built_in(&name, arguments, catalog)
+                    self.built_in(&name, arguments, is_query, catalog)
                         | marks.anywhere
                         | arguments.map_or(0, |_| marks.called)
                 }
-                TokenKind::Literal { .. } if token.is_relative_date() => TIMED,
+                TokenKind::Literal { .. } if token.is_relative_date() => TIMED | FOLDS,
                 TokenKind::Literal { .. } | TokenKind::Comma | TokenKind::Dot => 0,
                 _ => catalog.of_signs(token.from),
             };
@@ -259,14 +295,22 @@ impl Traits {
     }
 
     /// Effects of the names that are the same in every database.
-    fn built_in(&mut self, name: &[u8], arguments: Option<&[Token<'_>]>, catalog: &Catalog) -> Effects {
+    fn built_in(
+        &mut self,
+        name: &[u8],
+        arguments: Option<&[Token<'_>]>,
+        is_query: bool,
+        catalog: &Catalog,
+    ) -> Effects {
         match (name, arguments) {
             (
                 b"current_timestamp" | b"current_date" | b"current_time" | b"localtimestamp" | b"localtime",
                 _,
             )
             | (b"now" | b"transaction_timestamp" | b"age", Some(_)) => TIMED,
-            (b"set_config", Some(arguments)) => self.set_config(arguments),
+            (b"set_config", Some(arguments)) => self.set_config(arguments, is_query),
+            // These run SQL that they get as a string.
+            (b"query_to_xml" | b"query_to_xml_and_xmlschema" | b"ts_stat" | b"ts_rewrite", Some(_)) => CALLS,
             (b"current_setting", Some(arguments)) => self.current_setting(arguments, catalog),
             (b"setseed", Some(_)) => HIDDEN,
             (b"pg_settings", _) if self.has(WRITES) => SETS_ANY | UNSYNCS,
@@ -283,6 +327,17 @@ impl Traits {
             _ if name.starts_with(b"pg_advisory_") || name.starts_with(b"pg_try_advisory_") => WANTS_PRIMARY,
             _ => DIFFERS,
         }
+    }
+}
+
+/// False if the words before `name(` show that it is a table or an alias with a list of columns. After `DISTINCT ON (…)` and
+/// `OPERATOR(…)`, a call can directly follow a parenthesis.
+fn may_be_call(before: &[Token<'_>], has_distinct: bool) -> bool {
+    match before {
+        [.., last] if last.is(&["as", "table", "into", "exists", "references", "view", "recursive"]) => false,
+        [.., last] if last.kind == TokenKind::CloseParen => has_distinct,
+        [first, .., last] => !(first.is(&["index", "unique"]) && last.is(&["on"])),
+        _ => true,
     }
 }
 
@@ -314,19 +369,6 @@ fn is_temporary(tokens: &[Token<'_>]) -> bool {
     words
         .find(|token| !token.is(&kinds))
         .is_some_and(|name| &*name.name() == b"pg_temp")
-}
-
-/// True for a `COMMIT` or `ROLLBACK` with nothing after it, not even a chained transaction.
-pub(crate) fn only_ends_transaction(text: &[u8]) -> bool {
-    let text = String::from_utf8_lossy(text);
-    let is_noise = |token: &Token<'_>| token.is_comment() || token.is(&[";", "work", "transaction"]);
-    let words: Vec<_> = tokens(&text).filter(|token| !is_noise(token)).take(5).collect();
-    let ends = |first: &Token<'_>| first.is(&["commit", "end", "rollback", "abort"]);
-    match &words[..] {
-        [first] => ends(first),
-        [first, _, no, chain] => ends(first) && no.is(&["no"]) && chain.is(&["chain"]),
-        _ => false,
-    }
 }
 
 /// The server that a comment asks for.

@@ -3,15 +3,56 @@
 use squawk_lexer::TokenKind;
 
 use super::Traits;
+use super::set_config::Call;
 use super::token::{Name, Token};
 use crate::Catalog;
 use crate::effects::{
-    DIFFERS, Effects, HIDDEN, ISOLATES, READS_ANY, READS_SETTINGS, SETS, SETS_LOCALLY, UNSYNCS,
+    DIFFERS, Effects, HIDDEN, ISOLATES, READS_ANY, READS_SETTINGS, REPARSES, RESETS_MIDWAY, SETS,
+    SETS_LOCALLY, UNSYNCS,
 };
 
+/// Among the [resets](Traits::resets), this stands for every setting except the role.
+pub(crate) const ALL: &[u8] = b"all";
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Changes {
+    resets: Vec<Name>,
+    /// Calls of `set_config` that depend on parameters.
+    pub(super) calls: Vec<Call>,
+}
+
 impl Traits {
+    /// The settings that it returns to the values which they had at login.
+    pub(crate) fn resets(&self) -> &[Name] {
+        self.changes.as_ref().map_or(&[], |changes| &changes.resets)
+    }
+
+    pub(super) fn add_reset(&mut self, name: &[u8]) {
+        let name = if name == b"session_authorization" {
+            b"role"
+        } else {
+            name
+        };
+        self.changes.get_or_insert_default().resets.push(name.into());
+    }
+
     /// Effects of what follows `SET` or `RESET`.
-    pub(super) fn set(&mut self, tokens: &[Token<'_>]) -> Effects {
+    pub(super) fn set(&mut self, tokens: &[Token<'_>], is_reset: bool) -> Effects {
+        let known = self.settings.len();
+        let mut effects = self.set_named(tokens);
+        let is_default = matches!(tokens, [.., before, last] if last.is(&["default"]) || (before.is(&["zone"]) && last.is(&["local"])));
+        if (is_reset || is_default)
+            && let Some(name) = self.settings.get(known).cloned()
+        {
+            self.add_reset(&name);
+            if effects & SETS_LOCALLY != 0 {
+                effects |= RESETS_MIDWAY;
+            }
+        }
+        effects
+    }
+
+    fn set_named(&mut self, tokens: &[Token<'_>]) -> Effects {
         let (is_local, tokens) = match tokens {
             [_, dot, ..] if dot.kind == TokenKind::Dot => (false, tokens),
             [scope, rest @ ..] if scope.is(&["session", "local"]) => (scope.is(&["local"]), rest),
@@ -52,23 +93,6 @@ impl Traits {
         })
     }
 
-    pub(super) fn set_config(&mut self, arguments: &[Token<'_>]) -> Effects {
-        /// Keeps nested calls from taking quadratic time.
-        const MOST: usize = 256;
-        let mut depth = 1;
-        let end = arguments.iter().take(MOST).position(|token| {
-            depth += i32::from(token.kind == TokenKind::OpenParen)
-                - i32::from(token.kind == TokenKind::CloseParen);
-            depth == 0
-        });
-        let is_local = matches!(&arguments[..end.unwrap_or(0)], [.., comma, last] if comma.kind == TokenKind::Comma && last.is(&["true"]));
-        match named(arguments) {
-            Some(name) => self.setting(name, is_local),
-            None if is_local => SETS_LOCALLY | DIFFERS | UNSYNCS,
-            None => HIDDEN,
-        }
-    }
-
     pub(super) fn current_setting(&mut self, arguments: &[Token<'_>], catalog: &Catalog) -> Effects {
         match named(arguments).filter(is_plain) {
             Some(name) if catalog.settings.contains(&name) => READS_SETTINGS,
@@ -80,7 +104,8 @@ impl Traits {
         }
     }
 
-    fn setting(&mut self, mut name: Name, is_local: bool) -> Effects {
+    /// Effects of a change to this setting. The name is empty if it is not known.
+    pub(super) fn setting(&mut self, mut name: Name, is_local: bool) -> Effects {
         name.make_ascii_lowercase();
         let effects = match &*name {
             b"synchronous_commit" => UNSYNCS,
@@ -88,8 +113,9 @@ impl Traits {
             b"transaction_isolation" | b"transaction_read_only" | b"transaction_deferrable" => {
                 return ISOLATES;
             }
+            _ if is_plain(&name) && affects_plans(&name) => REPARSES,
             _ if is_plain(&name) => 0,
-            _ if is_local => return SETS_LOCALLY | DIFFERS | UNSYNCS,
+            _ if is_local => return SETS_LOCALLY | DIFFERS | UNSYNCS | REPARSES,
             _ => return HIDDEN,
         };
         self.settings.push(name);
@@ -110,5 +136,13 @@ fn named(arguments: &[Token<'_>]) -> Option<Name> {
 
 fn is_plain(name: &Name) -> bool {
     (1..=256).contains(&name.len())
+        && !name.ends_with(b".")
         && (name.iter()).all(|byte| byte.is_ascii_alphanumeric() || b"_.$".contains(byte))
+}
+
+/// False for the settings under which a cached plan stays right: it either does not depend on them, or the server plans it again.
+pub(crate) fn affects_plans(name: &[u8]) -> bool {
+    !(name.contains(&b'.')
+        || name.ends_with(b"_timeout")
+        || matches!(name, b"role" | b"search_path" | b"application_name"))
 }

@@ -137,7 +137,20 @@ fn effects_on_the_session_are_found() {
         ),
         ("select set_config('a.b', f(1, true), false)", SETS, Some("a.b")),
         ("select set_config('a.b', $1, true)", SETS_LOCALLY, Some("a.b")),
-        ("select set_config($1, $2, false)", HIDDEN, None),
+        ("select set_config(a, b, false) from t", HIDDEN, None),
+        (
+            "do $$ begin perform set_config($1, $2, false); end $$",
+            HIDDEN,
+            None,
+        ),
+        (
+            "do $$ begin execute format('SET LOCAL a.b = %L', c); end $$",
+            SETS_LOCALLY,
+            Some("a.b"),
+        ),
+        ("do $$ begin execute 'set a.' || b; end $$", HIDDEN, None),
+        ("select run('set a.b = 1')", UNREADABLE, Some("a.b")),
+        ("create temp table t () on commit drop", 0, None),
         (
             "SELECT pg_advisory_unlock_all(); CLOSE ALL; UNLISTEN *; RESET ALL;",
             all_released,
@@ -148,14 +161,14 @@ fn effects_on_the_session_are_found() {
         ("update t set temp = 1", 0, None),
         ("select mine()", HIDDEN, None),
         ("select add_job(), audit()", 0, None),
-        ("select run('')", HIDDEN, None),
+        ("select run('')", UNREADABLE, None),
         ("select enter()", SETS, None),
         ("select tune()", SETS | SETS_ANY, None),
         ("table over_audited", 0, None),
         ("delete from over_audited", LOCKS, None),
         ("select log()", LOCKS, None),
         ("call add_job()", 0, None),
-        ("call absent()", HIDDEN, None),
+        ("call absent()", UNREADABLE, None),
         (sequelize, TEMPORARY, None),
         ("create temp table t ()", TEMPORARY, None),
         ("create table temp ()", TEMPORARY | DEFINES, None),
@@ -180,17 +193,17 @@ fn effects_on_the_session_are_found() {
         ),
         (
             "do $$ declare s text := 'select 1'; begin select a into s from t; execute s; end $$",
-            HIDDEN | DEFINES,
+            UNREADABLE | DEFINES,
             None,
         ),
         (
             "do $$ declare s text := 'select 1'; begin for s in table t loop execute s; end loop; end $$",
-            HIDDEN | DEFINES,
+            UNREADABLE | DEFINES,
             None,
         ),
         (
             "do $$ begin if argument is null then argument := 'select 1'; end if; execute argument; end $$",
-            HIDDEN | DEFINES,
+            UNREADABLE | DEFINES,
             None,
         ),
         (
@@ -198,7 +211,7 @@ fn effects_on_the_session_are_found() {
             HIDDEN | DEFINES,
             None,
         ),
-        ("do $$ begin execute s; end $$", HIDDEN | DEFINES, None),
+        ("do $$ begin execute s; end $$", UNREADABLE | DEFINES, None),
         ("do $$ pass $$ language plpython3u", HIDDEN | DEFINES, None),
     ] {
         let relevant = (crate::effects::CHANGES_SESSION | UNSYNCS | DEFINES) & !WRITES;
@@ -222,7 +235,7 @@ fn the_catalog_names_the_settings_that_its_code_uses() {
         .map(|name| name.escape_ascii().to_string())
         .collect();
     assert_eq!(names, ["app.tenant", "app.user"]);
-    assert_eq!(traits("table notes").effects, READS_SETTINGS | DERIVED);
+    assert_eq!(traits("table notes").effects, READS_SETTINGS | DERIVED | FOLDS);
     assert_eq!(
         traits("select audit()").effects,
         DIFFERS | READS_ANY | WRITES | DERIVED | VOLATILE
@@ -267,4 +280,91 @@ fn a_remembered_text_changes_no_judgement() {
         !Traits::of_prepared(text.as_bytes(), &Catalog::default()).has(DERIVED),
         "in another catalog"
     );
+}
+
+#[test]
+fn set_config_is_judged_by_its_parameters() {
+    let (all, pairs) = (
+        "select set_config($1::VARCHAR, $2::VARCHAR, $3::BOOLEAN) AS a",
+        "select set_config(el->>0, el->>1, true) from json_array_elements($1::json) el",
+    );
+    for (text, values, effects, names) in [
+        (all, &["App.T", "7", "t"][..], SETS_LOCALLY, &["app.t"][..]),
+        (all, &["app.t", "7", "\x01"], SETS_LOCALLY, &["app.t"]),
+        (all, &["app.t", "7", "\0"], SETS_LOCALLY | SETS, &["app.t"]),
+        (all, &["app.t"], SETS_LOCALLY | SETS, &["app.t"]),
+        (all, &[], SETS_LOCALLY | HIDDEN, &[]),
+        (
+            "select set_config($1, $2, true), set_config($3, $4, true)",
+            &["role", "a", "jwt.id", "7"],
+            SETS_LOCALLY,
+            &["role", "jwt.id"],
+        ),
+        (
+            pairs,
+            &[r#"[["role","a"],["jwt.id","7"]]"#],
+            SETS_LOCALLY,
+            &["role", "jwt.id"],
+        ),
+        (pairs, &["{"], SETS_LOCALLY | DIFFERS, &[]),
+    ] {
+        let mut bind = b"\0s\0\0\x01\0\x01\0\x04".to_vec();
+        for value in values {
+            bind.extend((value.len() as u32).to_be_bytes());
+            bind.extend(value.bytes());
+        }
+        let found = traits(text).bound(&bind);
+        assert_eq!(
+            found.effects & NEEDS_PRIMARY,
+            effects & NEEDS_PRIMARY,
+            "{text} {values:?}"
+        );
+        assert!(
+            found
+                .settings
+                .iter()
+                .map(|name| &**name)
+                .eq(names.iter().map(|name| name.as_bytes())),
+            "{text} {values:?}"
+        );
+    }
+}
+
+#[test]
+fn a_list_of_columns_is_not_taken_for_a_call() {
+    for text in [
+        "create temp table new (a int)",
+        "insert into new (a) select 1",
+        "select 1 from f(1) new (a)",
+        "create index on new (a)",
+    ] {
+        assert!(!traits(text).has(UNKNOWN), "{text}");
+    }
+    for text in [
+        "select new(1)",
+        "select distinct f(1) new(1)",
+        "select 1 from a join b on new(1)",
+    ] {
+        assert!(traits(text).has(UNKNOWN), "{text}");
+    }
+}
+
+#[test]
+fn a_custom_setting_in_a_tail_is_found_wherever_the_pieces_end() {
+    for (text, sets) in [
+        ("'); SET app.tenant = 7", true),
+        ("');set session\n\"App\" . \"T\" to 7", true),
+        ("'); set /* which? */ app.t = 7", true),
+        ("'); select pg_catalog.set_config('a.b', '', false)", true),
+        (
+            "'); set local app.t = 7; set work_mem = 64; update t set a = b.c",
+            false,
+        ),
+        ("we set off. Then it rained", false),
+    ] {
+        for cut in 0..text.len() {
+            let (mut tail, (one, other)) = (Tail::after(&[b'x'; 2000]), text.as_bytes().split_at(cut));
+            assert_eq!(tail.may_set(one) || tail.may_set(other), sets, "{text} at {cut}");
+        }
+    }
 }

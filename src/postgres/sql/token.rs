@@ -97,6 +97,14 @@ impl Token<'_> {
         }
     }
 
+    /// True for a string that looks like a date, whose value depends on the time zone in which it is parsed.
+    pub(super) fn is_date(&self) -> bool {
+        matches!(
+            self.text().as_bytes(),
+            [b'\'', b'1' | b'2', _, _, b'0'..=b'9', b'-', ..]
+        )
+    }
+
     pub(super) fn is_relative_date(&self) -> bool {
         let mut words = self.text().split(|c: char| !c.is_ascii_alphabetic());
         self.length < 40

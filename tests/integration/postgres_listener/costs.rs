@@ -6,7 +6,7 @@ use crate::support::eventually_async;
 use crate::support::proxy::proxy;
 
 /// Every transaction of the connection counts, also those of the proxy.
-async fn transactions(client: &Client) -> u32 {
+pub(super) async fn transactions(client: &Client) -> u32 {
     let own = "select split_part(virtualxid, '/', 2) from pg_locks where pid = pg_backend_pid() and locktype = 'virtualxid'";
     client.query(own).await.parse().unwrap()
 }

@@ -45,7 +45,8 @@ async fn a_crash_ends_only_sessions_that_lose_something() {
         "listen c",
         "declare c cursor with hold for select 1",
         "prepare p as select 1",
-        "do 'begin execute chr(32); end'",
+        "do 'begin execute chr(108) || ''isten c''; end'",
+        "select set_config('app.' || chr(97), '', false)",
     ] {
         bound.push((statement, session(&proxy, &[statement]).await));
     }

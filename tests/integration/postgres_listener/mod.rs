@@ -6,6 +6,7 @@ mod failover;
 mod logins;
 mod pool;
 mod reads;
+mod reuse;
 mod rights;
 mod switchover;
 

@@ -12,7 +12,7 @@ use crate::support::postgres::Postgres;
 use crate::support::proxy::{Proxy, proxy};
 use crate::support::{eventually, eventually_async};
 
-const PROCESS: &str = "select pg_backend_pid()";
+pub(super) const PROCESS: &str = "select pg_backend_pid()";
 /// All that a session can leave.
 const STATE: &str = "select concat_ws(' ', current_user, session_user, nullif(current_setting('app.tenant', true), ''), current_setting('timezone'),
     (select count(*) from pg_locks where locktype = 'advisory'), to_regclass('litter'), (select count(*) from pg_listening_channels()),
@@ -24,7 +24,7 @@ const SCHEMA: &str = "create role clerk; create table jobs (id serial);
     create function hide(int) returns bool immutable language plpgsql as $$ begin return litter(); end $$;
     create table sly (n int); create index on sly (hide(n))";
 
-async fn pooled(keys: &str, schema: &str) -> (Postgres, Postgres, Proxy) {
+pub(super) async fn pooled(keys: &str, schema: &str) -> (Postgres, Postgres, Proxy) {
     let (primary, replica) = pair(None, schema).await;
     let proxy = proxy(&with_workers(&primary, &replica, FRESH)).await;
     // That shows that the catalog is loaded.
@@ -49,7 +49,7 @@ fn connections(server: &Postgres) -> usize {
         .unwrap()
 }
 
-async fn queued(proxy: &Proxy, count: usize) {
+pub(super) async fn queued(proxy: &Proxy, count: usize) {
     let all = async || {
         sessions(proxy)
             .await
@@ -60,7 +60,7 @@ async fn queued(proxy: &Proxy, count: usize) {
     eventually_async("statements are queued", || async { all().await == count }).await;
 }
 
-async fn bound(proxy: &Proxy, reason: &str) -> f64 {
+pub(super) async fn bound(proxy: &Proxy, reason: &str) -> f64 {
     proxy
         .metrics()
         .await
@@ -84,7 +84,7 @@ async fn a_session_keeps_what_it_has_and_the_next_finds_none_of_it() {
         Client::new(primary.address()).await,
     );
     let clean = direct.query(STATE).await;
-    // After a `SET` the handover discards all, and otherwise it keeps plans.
+
     for before in ["", "set local work_mem = '1MB';"] {
         let control = one
             .query(&format!(
@@ -262,89 +262,32 @@ async fn transactions_wait_in_order_and_neither_a_cancel_nor_a_stranger_harms_an
 }
 
 #[tokio::test]
-async fn nothing_runs_that_was_sent_together_with_a_refused_begin() {
+async fn a_refused_begin_ends_its_session_and_another_refusal_does_not() {
     let (_primary, _replica, proxy) = pooled("pool: 1", SCHEMA).await;
-    let (busy, driver) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
-    let insert = [parse("", "insert into jobs default values"), execute(""), sync()].concat();
-    let extended = [parse("", "begin"), execute(""), sync()].concat();
-    for (first, second, rows) in [
-        (query("begin"), "ERROR 57014", "0"),
-        (extended, "ERROR 57014", "0"),
-        (query("select 1"), "", "1"),
-    ] {
-        busy.query("begin").await;
-        driver.send(&[first, insert.clone()].concat()).await;
-        queued(&proxy, 1).await;
-        driver.cancel(proxy.web()).await;
-        assert_eq!(driver.answer().await, "ERROR 57014");
-        busy.query("commit").await;
-        assert_eq!(driver.answer().await, second);
-        assert_eq!(driver.query("select count(*) from jobs").await, rows);
-    }
-    // JDBC with `autosave` expects the server to skip this Query too, and so one answer for all.
-    busy.query("begin").await;
-    driver
-        .send(&[parse("", "begin"), execute(""), query("savepoint a"), insert].concat())
-        .await;
-    queued(&proxy, 1).await;
-    driver.cancel(proxy.web()).await;
-    assert_eq!(driver.answer().await, "ERROR 57014");
-    busy.query("commit").await;
-    assert_eq!(driver.query("select count(*) from jobs").await, "1");
-}
-
-#[tokio::test]
-async fn a_driver_that_takes_its_refused_transaction_for_open_has_to_connect_again() {
-    let (_primary, _replica, proxy) = pooled("pool: 1", "").await;
-    let (busy, driver) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
-    for (between, answer) in [
-        (["begin", "commit"], "ERROR 25P01"),
-        (["rollback", "select 1"], "FATAL 08006"),
-    ] {
-        busy.query("begin").await;
-        driver.send(&query("begin")).await;
-        queued(&proxy, 1).await;
-        driver.cancel(proxy.web()).await;
-        assert_eq!(driver.transcript().await.0, "EZI");
-        busy.query("commit").await;
-        for text in between {
-            driver.query(text).await;
-        }
-        assert_eq!(driver.query("savepoint nested").await, answer);
-    }
-}
-
-#[tokio::test]
-async fn a_script_of_psql_commits_nothing_of_a_transaction_whose_begin_was_refused() {
-    let (primary, _replica, proxy) = pooled("pool: 1", "").await;
     let busy = session(&proxy, &[]).await;
-    let parameters = "database\0postgres\0application_name\0psql";
-    let script = Client::with(proxy.web(), parameters).await;
-    let direct = Client::with(primary.address(), parameters).await;
-    let insert = "insert into t values (1);";
-    for end in [
-        "commit;",
-        "/* dry run */ ROLLBACK",
-        "end work and no chain;",
-        "abort transaction",
+    let extended = |text| [parse("", text), execute("")].concat();
+    for (first, answer, rows) in [
+        (query("begin"), "FATAL 57014", "0"),
+        (extended("begin"), "FATAL 57014", "0"),
+        (
+            [extended("select 1"), extended("begin"), sync()].concat(),
+            "ERROR 57014, FATAL 57014",
+            "0",
+        ),
+        (query("select 1"), "ERROR 57014", "1"),
     ] {
+        let driver = session(&proxy, &[]).await;
         busy.query("begin").await;
-        script.send(&query("begin;")).await;
+        driver
+            .send(&[first, extended("insert into jobs default values"), sync()].concat())
+            .await;
         queued(&proxy, 1).await;
-        script.cancel(proxy.web()).await;
-        assert_eq!(script.transcript().await.0, "EZE");
-        assert_eq!(direct.query("begin; select 1 / 0").await, "ERROR 22012");
+        driver.cancel(proxy.web()).await;
+        assert_eq!(driver.answer().await, answer);
         busy.query("commit").await;
-        for goes_on in ["rollback to a", "commit and chain", "commit; begin"] {
-            assert_eq!(script.query(goes_on).await, "ERROR 25P02");
-        }
-        for text in [insert, "begin", insert, end, "select count(*) from t"] {
-            script.send(&query(text)).await;
-            direct.send(&query(text)).await;
-            assert_eq!(script.transcript().await, direct.transcript().await, "{text}");
-        }
+        assert_eq!(driver.answer().await, "");
+        assert_eq!(busy.query("select count(*) from jobs").await, rows);
     }
-    assert_eq!(primary.sql("select count(*) from t"), "0");
 }
 
 #[tokio::test]
@@ -375,11 +318,10 @@ async fn what_is_left_inside_an_extension_reaches_nobody() {
 }
 
 #[tokio::test]
-async fn code_that_was_changed_past_the_proxy_leaves_nothing_for_the_next_client() {
+async fn a_write_or_call_of_code_that_was_changed_past_the_proxy_leaves_nothing_for_the_next_client() {
     let schema = "create function later() returns text language sql as 'select null::text';
-        create view shown as select null::text as word; create table noted (word text); create table audited ();
-        create table guarded as select 1; alter table guarded enable row level security; grant select on guarded to clerk";
-    let (primary, replica, proxy) = pooled("pool: 1", "create role clerk").await;
+         create table noted (word text); create table audited ()";
+    let (primary, replica, proxy) = pooled("pool: 1", "").await;
     let port = replica.address().port();
     let open = format!(
         "dblink_connect('kept', 'host=127.0.0.1 port={port} user=plain password=clear dbname=postgres')"
@@ -388,12 +330,6 @@ async fn code_that_was_changed_past_the_proxy_leaves_nothing_for_the_next_client
         (
             format!("create or replace function later() returns text language sql as $$ select {open} $$"),
             "select later()",
-        ),
-        (format!("create or replace view shown as select {open} as word"), "table shown"),
-        (format!("create view fresh as select {open}"), "table fresh"),
-        (
-            format!("create policy guard on guarded using ({open} = 'OK')"),
-            "set local role clerk; table guarded",
         ),
         (format!("alter table noted alter word set default {open}"), "insert into noted default values"),
         (
@@ -404,25 +340,25 @@ async fn code_that_was_changed_past_the_proxy_leaves_nothing_for_the_next_client
             "insert into audited default values",
         ),
     ];
-    let install = "create extension dblink";
-    for (name, before, with_change) in [("had", install, ""), ("gets", "", install)] {
-        for (index, (change, call)) in ways.iter().enumerate() {
-            let database = format!("{name}_{index}");
-            primary.sql(&format!("create database {database}"));
-            let direct = Client::to(primary.address(), &database).await;
-            assert_eq!(direct.query(&format!("{before}; {schema}")).await, "");
-            let connect = || Client::to(proxy.web(), &database);
-            let (one, other) = (connect().await, connect().await);
-            eventually_async("unchanged code is no obstacle to sharing", || async {
-                one.query(PROCESS).await == other.query(PROCESS).await
-            })
-            .await;
-            assert_eq!(direct.query(&format!("{with_change}; {change}")).await, "");
-            assert_eq!(one.query(call).await, direct.query(call).await);
-            let kept = "select count(dblink_get_connections())";
-            assert_eq!(direct.query(kept).await, "1", "{name}: {change}");
-            assert_eq!(other.query(kept).await, "0", "{name}: {change}");
-        }
+    for (index, (change, call)) in ways.iter().enumerate() {
+        let database = format!("way_{index}");
+        primary.sql(&format!("create database {database}"));
+        let direct = Client::to(primary.address(), &database).await;
+        assert_eq!(
+            direct.query(&format!("create extension dblink; {schema}")).await,
+            ""
+        );
+        let connect = || Client::to(proxy.web(), &database);
+        let (one, other) = (connect().await, connect().await);
+        eventually_async("unchanged code is no obstacle to sharing", || async {
+            one.query(PROCESS).await == other.query(PROCESS).await
+        })
+        .await;
+        assert_eq!(direct.query(change).await, "");
+        assert_eq!(one.query(call).await, direct.query(call).await);
+        let kept = "select count(dblink_get_connections())";
+        assert_eq!(direct.query(kept).await, "1", "{change}");
+        assert_eq!(other.query(kept).await, "0", "{change}");
     }
 }
 
@@ -446,14 +382,18 @@ async fn a_catalog_that_comes_during_a_wait_does_not_vouch_for_older_connections
 }
 
 #[tokio::test]
-async fn a_prepare_by_unseen_code_reaches_nobody() {
+async fn what_unseen_code_has_left_ends_with_the_next_catalog() {
     let schema = "create function keep() returns int language plpgsql as $$ begin prepare kept as select 'secret'; return 1; end $$";
     let (primary, _replica, proxy) = pooled("pool: 1", schema).await;
     let (one, other) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
     assert_eq!(one.query(PROCESS).await, other.query(PROCESS).await);
     primary.sql("create view fresh as select keep()");
     assert_eq!(one.query("table fresh").await, "1");
-    assert_eq!(other.query("execute kept").await, "ERROR 26000");
+    eventually_async("the connection is reset", || async {
+        one.query("select 1").await;
+        other.query("select count(*) from pg_prepared_statements").await == "0"
+    })
+    .await;
 }
 
 #[tokio::test]
@@ -525,7 +465,7 @@ async fn a_function_that_was_just_made_past_the_proxy_keeps_its_effects() {
 
         // An alias only looks like a call.
         let third = session(&proxy, &[]).await;
-        let aliased = "select n from (values (pg_backend_pid())) listed (n)";
+        let aliased = "with listed (n) as (values (pg_backend_pid())) table listed";
         eventually_async("they share", || async {
             other.query(aliased).await == third.query(aliased).await
         })
@@ -542,7 +482,10 @@ async fn sessions_that_fill_the_server_make_room_for_the_catalog() {
     let (one, other) = (connect().await, connect().await);
     one.query("begin").await;
     primary.sql("alter database small connection limit 1");
-    assert_eq!(one.query("select n from (values (1)) listed (n)").await, "1");
+    assert_eq!(
+        one.query("with listed (n) as (values (1)) table listed").await,
+        "1"
+    );
     one.query("commit").await;
 
     assert_eq!(other.query("select 2").await, "2");

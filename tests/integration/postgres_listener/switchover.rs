@@ -1,7 +1,7 @@
 //! What a pause carries over, says beforehand, and does not wait for.
 
 use super::client::{Client, execute, parse, query, sync};
-use super::{PAUSE, RESUME, config, pair, session, waiting};
+use super::{FRESH, PAUSE, RESUME, config, pair, reach_replica, session, waiting};
 use crate::support::eventually_async;
 use crate::support::group::group;
 use crate::support::proxy::{Proxy, proxy};
@@ -162,4 +162,22 @@ async fn a_statement_whose_table_has_changed_fails_as_without_a_switchover() {
     replica.sql("select pg_promote()");
     proxy.admin_post(RESUME, "{}").await;
     assert_eq!(recover(&moved).await, expected);
+}
+
+#[tokio::test]
+async fn reads_go_on_between_a_demotion_and_the_promotion() {
+    for keys in [FRESH, &format!("pool: 1, {FRESH}")] {
+        let (mut primary, replica) = pair(None, "").await;
+        let proxy = proxy(&config([&primary, &replica], keys)).await;
+        let reader = session(&proxy, &[]).await;
+        reach_replica(&proxy, &reader).await;
+        let signal = format!("{}/standby.signal", primary.sql("show data_directory"));
+        primary.sql(&format!("insert into t values (7); copy (select) to '{signal}'"));
+        primary.stop();
+        // Until the former primary responds, nothing proves that the replica has its last commit.
+        reader.send(&query("table t")).await;
+        waiting(&proxy, 1).await;
+        primary.start_again().await;
+        assert_eq!([reader.answer().await, reader.query("table t").await], ["7"; 2]);
+    }
 }

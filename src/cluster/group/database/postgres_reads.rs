@@ -24,6 +24,16 @@ const STORED: &str =
     "select rolpassword from pg_authid where rolname = $1::name and (rolvaliduntil < now()) is not true";
 const STORED_BY_FUNCTION: &str = "select bellwether.verifier($1::name)
     where not exists (select from pg_roles where rolname = $1::name and rolvaliduntil < now())";
+/// The row with ID 0 counts the changes to roles and databases.
+const ACTIVITY: &str = "select concat_ws(' ', pg_conf_load_time(), string_agg(concat_ws(' ', id, pg_stat_get_db_tuples_inserted(id),
+    pg_stat_get_db_tuples_updated(id), pg_stat_get_db_tuples_deleted(id)), ' ')) from pg_database, unnest(array[oid, 0]) id
+    where datname = $1::name having current_setting('track_counts')::bool";
+const FREE_CONNECTIONS: &str =
+    "select current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+    - coalesce(current_setting('reserved_connections', true)::int, 0) - sum(pg_stat_get_db_numbackends(oid)) from pg_database";
+const HAS_ROOM: &str = "select from pg_database where datname = current_database() and datconnlimit < 0
+    and (select rolconnlimit < 0 from pg_roles where rolname = session_user)
+    and (select sum(pg_stat_get_db_numbackends(oid)) from pg_database) < current_setting('max_connections')::int * 3 / 4";
 /// Time after which `synchronous_commit` of the server and its roles is read again.
 const SETTINGS_LAST: Duration = Duration::from_secs(1);
 
@@ -32,6 +42,7 @@ pub(crate) struct PostgresConnection {
     own: Client,
     prepared: Option<(&'static str, Statement)>,
     verifier_query: OnceLock<(&'static str, Option<Statement>)>,
+    fingerprint_query: OnceLock<Option<Statement>>,
     is_asynchronous: bool,
     settings_until: Moment,
     asynchronous_commits: u64,
@@ -65,6 +76,7 @@ impl PostgresConnection {
             own,
             prepared: None,
             verifier_query: OnceLock::new(),
+            fingerprint_query: OnceLock::new(),
             is_asynchronous: false,
             settings_until: Moment::ZERO,
             asynchronous_commits: 0,
@@ -163,9 +175,39 @@ impl PostgresConnection {
             .map_or(Ok(None), |row| row.try_get(0).map_err(failed))
     }
 
+    /// A value that changes soon after anything is written in a database, including its catalog. Any database can answer this.
+    pub(crate) async fn activity(&self, database: &str) -> Result<Option<String>, Failure> {
+        let rows = self.rows(ACTIVITY, &[(&database, Type::TEXT)]).await?;
+        rows.first()
+            .map_or(Ok(None), |row| row.try_get(0).map_err(failed))
+    }
+
+    /// The number of further connections that the server would accept from ordinary roles.
+    pub(crate) async fn free_connections(&self) -> Result<Option<i64>, Failure> {
+        let rows = self.rows(FREE_CONNECTIONS, &[]).await?;
+        rows.first()
+            .map_or(Ok(None), |row| row.try_get(0).map_err(failed))
+    }
+
+    /// True if nobody is likely to miss this connection, because the server is far from any limit.
+    pub(crate) async fn can_be_spared(&self) -> bool {
+        self.rows(HAS_ROOM, &[]).await.is_ok_and(|rows| !rows.is_empty())
+    }
+
     /// The fingerprint of the catalog, and the catalog unless that is the `known` one.
     pub(crate) async fn catalog(&self, known: &str) -> Result<(String, Option<Catalog>), Failure> {
-        let rows = self.rows(Catalog::FINGERPRINT, &[]).await?;
+        if self.fingerprint_query.get().is_none() {
+            _ = self
+                .fingerprint_query
+                .set(self.own.client.prepare(Catalog::FINGERPRINT).await.ok());
+        }
+        let rows = if let Some(Some(statement)) = self.fingerprint_query.get()
+            && let Ok(rows) = self.own.client.query(statement, &[]).await
+        {
+            rows
+        } else {
+            self.rows(Catalog::FINGERPRINT, &[]).await?
+        };
         let fingerprint = rows
             .first()
             .map_or(Ok(""), |row| row.try_get(0))

@@ -104,7 +104,14 @@ impl Conversation {
                 5..8 => all.add(rng.pick(&[Extended, DescribedFirst, Pdo]), name(rng), sql(rng)),
                 8 | 9 => all.add(rng.pick(&[BeginInUnit, BeginInPipeline]), name(rng), sql(rng)),
                 10 => all.add(Simple, "", &[sql(rng), sql(rng), sql(rng)].join("; ")),
-                11 => all.execute(name(rng)).sync(),
+                // Only later executions use a shared copy.
+                11 => {
+                    let name = name(rng);
+                    for _ in 0..rng.below(4) {
+                        all.execute(name).sync().wait(b"");
+                    }
+                    all.execute(name).sync()
+                }
                 12 => all.add(Style::Flushed, name(rng), sql(rng)),
                 13 => all.add(Simple, "", rng.pick(TRANSACTIONS)),
                 // Behind another statement of its unit, `lastval` is not carried over.

@@ -189,7 +189,7 @@ impl Database {
     pub(super) fn run_own(&mut self, sql: &str, values: &[String], world: &mut World) {
         if sql.contains("'named'") {
             self.inspect(sql, &values[0], world);
-        } else if sql.contains("set_config(name") {
+        } else if sql.contains("set_config(name") || sql.contains("set_config($1") {
             for (name, digits) in values[0].split_terminator(' ').zip(values[1].split(' ')) {
                 let byte = |at| char::from(u8::from_str_radix(&digits[at..at + 2], 16).unwrap());
                 if world.flaw != Some(Flaw::IgnoresSettings) {

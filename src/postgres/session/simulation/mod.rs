@@ -38,6 +38,7 @@ fn catalog(nature: &str, code: &str) -> Catalog {
             "select set_config('app.tenant', $1, false)",
         ],
         ["function", "add_job", nature, code],
+        ["word", "sly", "code", ""],
     ])
 }
 

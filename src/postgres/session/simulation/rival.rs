@@ -12,7 +12,7 @@ use crate::{Backend, Conditions, Demand, Grant, Offer, Pool, Role, Session, Step
 
 const SESSION: u64 = 0;
 const RIVAL: u64 = 1;
-/// What a rival leaves. The catalog does not show what `sly` does.
+/// What a rival leaves. The catalog shows that `sly` runs code, but not what that does.
 const LITTER: &[&str] = &[
     "select * from sly",
     "select * from notes",

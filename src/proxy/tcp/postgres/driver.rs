@@ -17,6 +17,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::backlog::{self, Backlog};
 use super::credentials::Credentials;
 use super::member::Server;
 use super::pool::{Pooling, Turn};
@@ -71,6 +72,7 @@ pub(super) struct Driver {
     /// Of the sessions before it.
     habit: Habit,
     pub(super) tally: Tally,
+    backlog: Backlog,
     /// Time at which it has last earned an inspection.
     earned: Moment,
     /// It is time to look whether it lacks a primary, and who waits for that.
@@ -83,6 +85,8 @@ pub(super) struct Driver {
     is_orphaned: bool,
     pub(super) registration: Registration,
     pub(super) reads: Reads,
+    /// Its last read needed a primary to learn what it must see.
+    pub(super) lacks_barrier: bool,
     /// The history that its primary writes.
     pub(super) lineage: Option<Lineage>,
     pub(super) last_commit: Option<LastCommit>,
@@ -130,6 +134,9 @@ impl Driver {
             Some(_) => Session::pooled(greeting),
             None => Session::new(greeting, cx.tcp.terms.policy.level < ConsistencyLevel::Leader),
         };
+        if pooling.is_some() {
+            session.apply_settings_of(&startup);
+        }
         if startup.is_replication() {
             session.stop_tracking();
         } else if credentials.is_none() {
@@ -147,6 +154,7 @@ impl Driver {
             habit: role.habit(),
             role,
             tally: Tally::default(),
+            backlog: Backlog::default(),
             earned: wheel.recent(),
             is_due: false,
             settling: None,
@@ -163,6 +171,7 @@ impl Driver {
             version: 0,
             is_orphaned: false,
             reads: Reads::default(),
+            lacks_barrier: false,
             lineage: cluster.lineage(),
             last_commit: None,
             was_held: false,
@@ -226,6 +235,15 @@ impl Driver {
             if step == Step::Primary && self.try_primary() {
                 // A connection from a pool does not wake this task yet.
                 readable[0] |= self.pooling.is_some();
+                continue;
+            }
+            let waits = step == Step::Primary || turn == Turn::Queued;
+            if !self.backlog.set(if waits {
+                self.session.client().received()
+            } else {
+                0
+            }) {
+                self.session.refuse(&backlog::FULL);
                 continue;
             }
             self.registration.set_busy(self.session.is_busy());

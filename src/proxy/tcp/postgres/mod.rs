@@ -3,9 +3,11 @@
 //!
 //! This file leads up to the session, and [`driver`] runs it.
 
+mod backlog;
 mod caller;
 mod credentials;
 mod driver;
+mod leaderless;
 mod login;
 mod member;
 mod pool;
@@ -35,7 +37,7 @@ use self::credentials::Credentials;
 use self::driver::Driver;
 use self::login::Proof;
 use self::member::Server;
-use self::server::{ACCEPTED, Login, LoginError};
+use self::server::{ACCEPTED, Login, LoginError, MD5, SASL};
 pub(crate) use self::socket::Socket;
 use super::{Connected, ConnectionCx};
 use crate::Worker;
@@ -43,7 +45,7 @@ use crate::admission::check_overload;
 use crate::leader::tie::while_tied;
 use crate::permit::RouteRefusal;
 use bellwether_cluster::Cluster;
-use bellwether_cluster::postgres::SharedRole;
+use bellwether_cluster::postgres::{LoginKey, SharedRole};
 use bellwether_net::PeerInfo;
 use bellwether_remote::Password;
 use bellwether_snapshot::{Listener, Snapshot, Tcp};
@@ -172,6 +174,40 @@ async fn start(
 }
 
 impl ConnectionCx {
+    /// Records whether the server has accepted the password from `users`, given the error of a login that has used it.
+    fn note_written_password(&self, cluster: &Cluster, error: Option<&[u8]>) {
+        if let Some([role, _]) = self.login.as_deref()
+            && self.written_password().is_some()
+            && error.is_none_or(|error| frame::field(error, b'C') == b"28P01")
+        {
+            let why = error
+                .map(|_| "refuses the configured password, which has probably been changed or has expired");
+            cluster.set_postgres_trouble(PostgresTrouble::WrittenPassword, role, why);
+        }
+    }
+
+    /// Tries the password from `users` at the server after a client's was refused, because that client may have the newer one.
+    async fn test_written_password(&self, cluster: &Cluster, index: usize, startup: &Startup) -> Option<()> {
+        let (password, role) = (self.written_password()?, startup.user());
+        if !cluster
+            .postgres_role(&role)
+            .take_password_test(self.worker.tools.wheel.now())
+        {
+            return None;
+        }
+        let mut login = self.begin_aside(cluster, index, startup).await?;
+        if !matches!(login.request.0, MD5 | SASL) {
+            return None;
+        }
+        // With any key of this kind, both methods use the configured password.
+        let credentials = Credentials::new(Some(LoginKey::Md5(String::new())), &SharedRole::default());
+        match login.repeat(&credentials, (&role, Some(&password))).await {
+            Err(LoginError::Refused(error)) => self.note_written_password(cluster, Some(&error)),
+            _ => login.socket.terminate(),
+        }
+        Some(())
+    }
+
     fn admits_role(&self) -> bool {
         let rules = self.listener.postgres_of(&self.tcp).zip(self.login.as_deref());
         rules.is_none_or(|(postgres, [role, _])| postgres.admits(role, self.client_ip))
@@ -232,6 +268,7 @@ impl ConnectionCx {
             let (cluster, wheel) = (&logged_in.primary.cluster, &self.worker.tools.wheel);
             cluster.set_postgres_trouble(PostgresTrouble::Login, &startup.user(), None);
             if credentials.has_proof() {
+                self.note_written_password(cluster, None);
                 cluster.set_postgres_trouble(PostgresTrouble::Password, &startup.user(), None);
             }
             let catalog = cluster.catalog(&startup.database(), wheel.now());
@@ -271,7 +308,14 @@ impl ConnectionCx {
         .await
         {
             Ok(Ok(Ok(proof))) => proof,
-            Ok(Ok(Err(LoginError::Refused(error)))) => return Err(self.refused(error)),
+            Ok(Ok(Err(LoginError::Refused(error)))) => {
+                _ = timeout(
+                    BRIEF,
+                    Box::pin(self.test_written_password(&cluster, connected.index, startup)),
+                )
+                .await;
+                return Err(self.refused(error));
+            }
             Ok(Ok(Err(LoginError::Unavailable(_)))) => return Err(self.unserved(Reason::UpstreamReset)),
             Ok(Ok(Err(gone))) => return Err((Reason::ClientClosed, gone)),
             Ok(Err(reason)) => return Err(self.unserved(reason)),

@@ -94,6 +94,7 @@ impl Driver {
     }
 
     pub(super) async fn wait_for_primary(&mut self) {
+        let read_can_go_on = self.read_can_go_on();
         let mut caller = SessionCaller {
             client: &mut self.client,
             startup: &self.startup,
@@ -135,7 +136,12 @@ impl Driver {
             }
         };
         self.was_held = self.primary.is_some();
-        let result = match unless_ordered(&mut self.registration, &self.cut, waiting).await {
+        let waited = tokio::select! {
+            biased;
+            waited = unless_ordered(&mut self.registration, &self.cut, waiting) => waited,
+            () = read_can_go_on => return self.session.reconsider(),
+        };
+        let result = match waited {
             Ok(result) => result,
             Err(order) => return order.into_iter().for_each(|order| self.obey(order)),
         };
@@ -174,10 +180,7 @@ impl Driver {
     }
 
     fn has_leader(&self) -> bool {
-        let (cluster, now) = (&self.cluster, self.cx.worker.tools.wheel.now());
-        (0..cluster.endpoints.len()).any(|index| {
-            cluster.is_led_by(&cluster.endpoints[index], now) && !cluster.is_shutting_down(index)
-        })
+        super::leaderless::has_leader(&self.cluster, self.cx.worker.tools.wheel.now())
     }
 
     /// True if there is a primary that does not know the session, and so could not end it.

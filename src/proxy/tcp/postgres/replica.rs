@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::group::{
-    self, ConsistencyLevel, LeaderRouting, MemberStatus, Need, Operation, RouteTo, RoutingInput, Set,
+    self, ConsistencyLevel, Coverage, LeaderRouting, Lineage, MemberStatus, Need, Operation, Position,
+    RouteTo, RoutingInput, Set,
 };
 use bellwether_core::limit::RequestClass;
 use bellwether_core::retry::RetryState;
@@ -21,6 +22,7 @@ use bellwether_postgres::{Obstacle, Role, frame};
 
 use super::caller::SessionCaller;
 use super::driver::{Driver, IN_USE};
+use super::leaderless::last_position;
 use super::member::Server;
 use super::report::OLD_PASSWORD;
 use super::server::Login;
@@ -67,7 +69,13 @@ impl Driver {
         if self.lacks_primary() {
             return Err(Obstacle::Session);
         }
-        let among = self.candidates(now)?;
+        let last =
+            match self.needs_barrier() && !self.primary.as_ref().is_some_and(|primary| primary.leads(now)) {
+                true => Box::pin(last_position(&self.cluster, &self.cx.tcp, &self.cx.worker)).await,
+                false => None,
+            };
+        self.lacks_barrier = self.needs_barrier() && last.is_none();
+        let among = self.candidates(last.as_ref(), now)?;
         let present = self.replica.as_ref().map(|replica| replica.endpoint().state.id);
         let kept = among
             .iter()
@@ -75,7 +83,10 @@ impl Driver {
             .find(|index| Some(self.cluster.endpoints[*index].state.id) == present);
         let index = match kept {
             Some(index) if among.len() == 1 || now.since(self.reads.opened) < MAX_AGE => index,
-            None if present.is_some() && now.since(self.reads.used.max(self.reads.opened)) < CHANGE_AFTER => {
+            None if present.is_some()
+                && last.is_none()
+                && now.since(self.reads.used.max(self.reads.opened)) < CHANGE_AFTER =>
+            {
                 return Err(Obstacle::Behind);
             }
             _ if now < self.reads.not_before => return Err(Obstacle::NoReplica),
@@ -89,7 +100,7 @@ impl Driver {
             self.reads.source.take_if(|(_, asked)| *asked < opened);
         }
         match self.needs_barrier() {
-            true => self.pass_barrier(index).await.ok_or(Obstacle::Behind),
+            true => self.pass_barrier(index, last).await.ok_or(Obstacle::Behind),
             false => Ok(()),
         }
     }
@@ -98,8 +109,8 @@ impl Driver {
         self.cx.tcp.terms.policy.level == ConsistencyLevel::ReadYourWrites
     }
 
-    /// Places of the endpoints that may get the read.
-    fn candidates(&self, now: Moment) -> Result<Set, Obstacle> {
+    /// Places of the endpoints that may get the read. `last` is the barrier if there is no primary.
+    fn candidates(&self, last: Option<&(Lineage, Position)>, now: Moment) -> Result<Set, Obstacle> {
         let cluster = &self.cluster;
         let leadership = cluster.leadership.as_ref().ok_or(Obstacle::NoReplica)?;
         let snapshot = leadership.group.snapshot();
@@ -140,7 +151,10 @@ impl Driver {
                 false,
                 &self.cx.worker.tools.wheel,
             );
-            Some(self.primary.is_some() && !source.is_behind())
+            Some(match last {
+                Some((lineage, position)) => view.satisfies(member, *lineage, position) == Coverage::Covered,
+                None => self.primary.is_some() && !source.is_behind(),
+            })
         };
         let fresh = members
             .iter()
@@ -151,7 +165,7 @@ impl Driver {
             .ok_or(Obstacle::Behind)
     }
 
-    async fn pass_barrier(&mut self, index: usize) -> Option<()> {
+    async fn pass_barrier(&mut self, index: usize, last: Option<(Lineage, Position)>) -> Option<()> {
         let (cluster, wheel, lineage) = (&self.cluster, &self.cx.worker.tools.wheel, self.lineage?);
         let replica = PositionSource::of(cluster, index, lineage, false, wheel);
         if self
@@ -163,6 +177,9 @@ impl Driver {
             let asked = wheel.now();
             replica.ask().await?;
             self.reads.source = Some((Rc::clone(&replica), asked));
+        }
+        if let Some((_, Position::Lsn(barrier) | Position::U64(barrier))) = last {
+            return (replica.ask().await? >= barrier).then_some(());
         }
         let own = self.primary.as_ref()?.endpoint().state.id;
         let primary = cluster

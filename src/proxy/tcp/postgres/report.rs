@@ -63,7 +63,19 @@ impl Driver {
                 let why = "has an idle_in_transaction_session_timeout below an hour";
                 cluster.set_postgres_trouble(PostgresTrouble::IdleTimeout, &self.startup.user(), Some(why));
             }
+            Some(Hindrance::Privilege(message)) => {
+                let subject = format!("{}@{}", self.startup.user(), self.startup.database());
+                cluster.set_postgres_trouble(
+                    PostgresTrouble::Privilege,
+                    &subject,
+                    Some(&format!("says: {message}")),
+                );
+            }
             _ => {}
+        }
+        if self.credentials.is_none() && self.cx.pool_settings().is_some() && !self.startup.is_replication() {
+            let why = "has logins of this role that the proxy cannot repeat";
+            cluster.set_postgres_trouble(PostgresTrouble::PoolUnused, &self.startup.user(), Some(why));
         }
         if now.since(tally.window.0) >= WINDOW {
             let reads = tally.reads - tally.window.1;

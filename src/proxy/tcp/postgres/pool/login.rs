@@ -109,7 +109,10 @@ impl ConnectionCx {
             found.0.endpoints[found.1].state.id,
             startup.anonymous().packet().to_vec(),
         );
-        let method = remembered(&pools.logins.methods, pools.hasher.hash_one(&packet));
+        let method = remembered(
+            &pools.logins.methods,
+            pools.hasher.hash_one((packet.0, startup.shared().packet())),
+        );
         let asking = Box::pin(self.ask_before_login(&method, (&found.0, found.1), caller));
         let Ok(Some((code, before, secret))) = while_tied(found.2.as_deref_mut(), asking).await else {
             return Ok(None);
@@ -133,6 +136,11 @@ impl ConnectionCx {
             Ok(Ok(_)) => return Err(self.unserved(Reason::Unauthenticated)),
             Ok(Err(LoginError::Refused(own))) => {
                 let real = timeout(BRIEF, Box::pin(self.fail_at_server(&found, startup))).await;
+                _ = timeout(
+                    BRIEF,
+                    Box::pin(self.test_written_password(&found.0, found.1, startup)),
+                )
+                .await;
                 return Err(self.refused(real.ok().flatten().unwrap_or(own)));
             }
             Ok(Err(gone)) => return Err((Reason::ClientClosed, gone)),
@@ -191,7 +199,12 @@ impl ConnectionCx {
         Ok(Some((logged_in, said)))
     }
 
-    async fn begin_aside(&self, cluster: &Cluster, index: usize, startup: &Startup) -> Option<Login> {
+    pub(in super::super) async fn begin_aside(
+        &self,
+        cluster: &Cluster,
+        index: usize,
+        startup: &Startup,
+    ) -> Option<Login> {
         let io = cluster
             .connect_aside(index, &self.worker.tools.wheel, self.worker.id)
             .await
@@ -270,6 +283,15 @@ impl ConnectionCx {
             self.pool_settings().unwrap_or_default().wait,
         );
         let mut place = self.place_at(&found, caller.startup);
+        // A full pool keeps its connections, whose caches and plans are warm. The login closes one only if the server has no other room.
+        if is_known
+            && let Some(_turn) = place.turn_for_trial_login().await
+            && let Ok((mut login, connected)) = self.open_for(&mut place, &found.0, caller).await
+        {
+            let said = login.said.split().freeze();
+            Box::pin(self.pooled(*login, connected, caller.startup).close()).await;
+            return Ok((Server::new(found, Source::Pool(place)), said));
+        }
         loop {
             let granted = poll_fn(|task| place.poll_grant(None, since, self.worker.id, task));
             if is_known && timeout(PATIENCE, granted).await.is_err() {
@@ -298,7 +320,14 @@ impl ConnectionCx {
                 Err(Unopened::Full(error)) if error.is_empty() => {
                     return Err((Reason::Overflow, FULL.into()));
                 }
-                Err(Unopened::Full(error) | Unopened::Refused(error)) => return Err(self.refused(error)),
+                Err(Unopened::Full(error) | Unopened::Refused(error)) => {
+                    _ = timeout(
+                        BRIEF,
+                        Box::pin(self.test_written_password(&found.0, found.1, caller.startup)),
+                    )
+                    .await;
+                    return Err(self.refused(error));
+                }
                 Err(Unopened::Unreachable(reason)) => {
                     place.leave();
                     if !self.may_reconnect(&found.0, since).await {

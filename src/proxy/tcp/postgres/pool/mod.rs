@@ -5,23 +5,27 @@
 mod login;
 mod place;
 mod session;
+mod spares;
 
 use std::collections::BTreeMap;
 use std::hash::RandomState;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bellwether_core::status::PostgresTrouble;
 use bellwether_core::{Moment, Reason};
 use bellwether_postgres::startup::Startup;
 use bellwether_postgres::{Backend, Pool, Report, frame};
 use bytes::Bytes;
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 pub(super) use self::login::welcome;
 pub(super) use self::place::Place;
 pub(super) use self::session::{Pooling, Turn};
+use self::spares::Spares;
 use super::caller::SessionCaller;
 use super::member::{Found, Server, Source};
 use super::server::Login;
@@ -39,6 +43,13 @@ const SWEEP: Duration = Duration::from_millis(250);
 const BACK_OFF: Duration = Duration::from_secs(1);
 /// Pause before a primary that has taken no connection is tried again.
 const RECONNECT: Duration = Duration::from_millis(100);
+
+/// Connections that pinned sessions leave free on the server, for administrators and for the proxy's own queries.
+const HEADROOM: i64 = 5;
+/// Logins that may run beside a full pool at once, only to find out whether the server accepts a client.
+const TRIAL_LOGINS: usize = 2;
+/// Time over which a pool's logins are compared with its new sessions.
+const LOGIN_WINDOW: Duration = Duration::from_secs(10);
 
 const FULL: Report = Report::fixed(
     "53300",
@@ -102,6 +113,11 @@ struct SharedPool {
     outside: AtomicUsize,
     /// Times that a session has given up a connection which it would rather have kept.
     demands: AtomicU32,
+    spares: Mutex<Spares>,
+    trial_logins: Arc<Semaphore>,
+    /// Connections that were opened and sessions that have joined in the current [`LOGIN_WINDOW`].
+    logins: AtomicUsize,
+    joins: AtomicUsize,
 }
 
 /// What the sessions of one cluster share. Ordering: Relaxed; lone values.
@@ -110,6 +126,8 @@ struct Pools {
     all: Mutex<BTreeMap<PoolKey, Weak<SharedPool>>>,
     logins: login::Logins,
     places: AtomicU64,
+    /// Held from counting the server's free connections until one of them has been taken.
+    headroom: tokio::sync::Mutex<()>,
     /// Has a secret key, so that no client can choose a packet or a password that is taken for another.
     hasher: RandomState,
 }
@@ -127,6 +145,10 @@ impl Pools {
                 state: Mutex::new(Pool::new(size)),
                 outside: 0.into(),
                 demands: 0.into(),
+                spares: Mutex::default(),
+                trial_logins: Arc::new(Semaphore::new(TRIAL_LOGINS)),
+                logins: 0.into(),
+                joins: 0.into(),
             });
             all.insert(pool.key.clone(), Arc::downgrade(&pool));
             tokio::task::spawn_local(Arc::clone(self).sweep(Arc::clone(&pool), wheel.clone()));
@@ -136,8 +158,16 @@ impl Pools {
 
     /// Runs for as long as the pool has a session or a connection.
     async fn sweep(self: Arc<Self>, pool: Arc<SharedPool>, wheel: Wheel) {
+        let mut window = wheel.now();
         loop {
             wheel.sleep_until(wheel.now().plus(SWEEP)).await;
+            if wheel.recent().since(window) >= LOGIN_WINDOW {
+                window = wheel.recent();
+                pool.logins.store(0, Relaxed);
+                pool.joins.store(0, Relaxed);
+            }
+            std::iter::from_fn(|| pool.spares.lock().take_expired(wheel.recent()))
+                .for_each(|spare| spare.terminate());
             let sessions = Arc::strong_count(&pool) - 1;
             let closed = pool
                 .state
@@ -145,7 +175,10 @@ impl Pools {
                 .sweep(time(wheel.now()), sessions, |free| free.is_quiet());
             closed.into_iter().for_each(|free| free.terminate());
             let mut all = self.all.lock();
-            if Arc::strong_count(&pool) == 1 && pool.state.lock().count() == 0 {
+            if Arc::strong_count(&pool) == 1
+                && pool.state.lock().count() == 0
+                && pool.spares.lock().is_empty()
+            {
                 all.remove(&pool.key);
                 return;
             }
@@ -251,7 +284,7 @@ impl ConnectionCx {
     }
 
     pub(super) fn pooled(&self, login: Login, connected: Connected, startup: &Startup) -> Box<Pooled> {
-        let is_anonymous = startup.application().is_empty();
+        let is_anonymous = startup.shared().packet().len() == startup.packet().len();
         let Connected {
             held,
             _attempt: mut attempt,
@@ -279,9 +312,31 @@ impl ConnectionCx {
         caller: &mut SessionCaller<'_>,
     ) -> Result<(Box<Login>, Connected), Unopened> {
         place.close().await;
+        let pools = Pools::of(cluster);
+        let mut turn = None;
+        if place.grows_beyond(self.pool_size())
+            && let Some(index) = cluster
+                .endpoints
+                .iter()
+                .position(|endpoint| endpoint.state.id == place.endpoint())
+        {
+            turn = Some(pools.headroom.lock().await);
+            if Box::pin(cluster.free_postgres_connections(index))
+                .await
+                .is_some_and(|free| free <= HEADROOM)
+            {
+                let why = format!(
+                    "is almost full, and {} of its connections belong to these sessions",
+                    place.outside()
+                );
+                cluster.set_postgres_trouble(PostgresTrouble::PoolBound, &place.describe().0, Some(&why));
+                return Err(Unopened::Full(Bytes::new()));
+            }
+        }
         caller.is_idle = true;
         let connected = Box::pin(self.connect(Arc::clone(cluster), caller)).await;
         caller.is_idle = false;
+        drop(turn);
         match connected {
             Ok((_, connected))
                 if connected.cluster.endpoints[connected.index].state.id != place.endpoint() =>

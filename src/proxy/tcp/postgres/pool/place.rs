@@ -10,6 +10,10 @@ use bellwether_postgres::{Backend, Grant, Wish};
 
 use super::{BACK_OFF, Pooled, Pools, SharedPool, time};
 use bellwether_telemetry::{PostgresLoan, WorkerId};
+use tokio::sync::OwnedSemaphorePermit;
+
+/// A pool counts as often short once its sessions have had to give up so many connections.
+const OFTEN: u32 = 50;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -33,6 +37,7 @@ pub(in super::super) struct Place {
 
 impl Place {
     pub(super) fn new(pool: Arc<SharedPool>, pools: Arc<Pools>) -> Self {
+        pool.joins.fetch_add(1, Relaxed);
         Self {
             id: pools.places.fetch_add(1, Relaxed),
             pools,
@@ -75,7 +80,22 @@ impl Place {
             Some(Grant::Own(pooled)) => (pooled, PostgresLoan::Own),
             Some(Grant::Shared(pooled)) => (pooled, PostgresLoan::Shared),
             Some(Grant::Room(Some(pooled))) => (pooled, PostgresLoan::Opened),
-            Some(_) => return Poll::Ready(PostgresLoan::Opened),
+            Some(_) => {
+                let Some(spare) = self.pool.spares.lock().take() else {
+                    return Poll::Ready(PostgresLoan::Opened);
+                };
+                let fits = kinds
+                    .zip(spare.kind)
+                    .is_some_and(|(kinds, (_, kind))| kinds.contains(&kind));
+                (
+                    spare,
+                    if fits {
+                        PostgresLoan::Shared
+                    } else {
+                        PostgresLoan::Opened
+                    },
+                )
+            }
         };
         let is_usable = loan != PostgresLoan::Opened
             && pooled.is_quiet()
@@ -103,6 +123,40 @@ impl Place {
             _ => self.step_outside(),
         }
         self.connection = Some(pooled);
+    }
+
+    /// Counts a login for a transaction. If the pool has needed far more of them than it has got new sessions, the result says so in
+    /// a sentence that continues "The server".
+    pub(super) fn count_login(&self, size: usize) -> Option<String> {
+        /// The logins of a small pool vary too much to be judged by its size alone.
+        const FEW: usize = 10;
+        let (logins, joins) = (
+            self.pool.logins.fetch_add(1, Relaxed) + 1,
+            self.pool.joins.load(Relaxed),
+        );
+        (logins / 2 > size.max(FEW).saturating_add(joins + self.outside())).then(|| {
+            format!("has had {logins} logins from this pool within ten seconds, for {joins} new clients")
+        })
+    }
+
+    /// True if the connection that it is about to open is only needed because pinned sessions have left the pool.
+    pub(super) fn grows_beyond(&self, size: usize) -> bool {
+        self.state == State::Counted
+            && self.outside() > 0
+            && self.pool.state.lock().count() + self.outside() > size
+    }
+
+    /// Waits until it may log in beside the pool. None if the pool has room for the connection, or the server has none.
+    pub(super) async fn turn_for_trial_login(&self) -> Option<OwnedSemaphorePermit> {
+        let is_full = {
+            let pool = self.pool.state.lock();
+            !pool.has_room() && !pool.is_capped()
+        };
+        is_full
+            .then(|| Arc::clone(&self.pool.trial_logins))?
+            .acquire_owned()
+            .await
+            .ok()
     }
 
     /// Gives up the room for which the server has opened no connection.
@@ -153,11 +207,17 @@ impl Place {
 
     /// Time for which others wait for a session's question for its last ID. A pool that is often short cannot afford much.
     pub(super) fn patience(&self) -> Duration {
-        Duration::from_millis(250) / self.pool.demands.load(Relaxed).clamp(1, 50)
+        Duration::from_millis(250) / self.pool.demands.load(Relaxed).clamp(1, OFTEN)
+    }
+
+    pub(super) fn is_rarely_short(&self) -> bool {
+        self.pool.demands.load(Relaxed) < OFTEN
     }
 
     pub(super) fn count_demand(&self) {
-        self.pool.demands.fetch_add(1, Relaxed);
+        if self.is_rarely_short() {
+            self.pool.demands.fetch_add(1, Relaxed);
+        }
     }
 
     pub(super) fn give(&mut self, backend: Backend, now: Moment) {
@@ -170,14 +230,20 @@ impl Place {
             .map(|(_, kind)| kind);
         pooled.backend = backend;
         let mut pool = self.pool.state.lock();
-        if std::mem::replace(&mut self.state, State::Away) == State::Outside {
+        let was_outside = std::mem::replace(&mut self.state, State::Away) == State::Outside;
+        if was_outside {
             self.pool.outside.fetch_sub(1, Relaxed);
             pool.admit();
         }
         let surplus = pool.give(self.id, pooled, kind, time(now));
+        let is_kept = was_outside && !pool.is_capped();
         drop(pool);
-        if let Some(surplus) = surplus {
-            surplus.terminate();
+        match surplus {
+            Some(spare) if is_kept && spare.backend.can_be_shared() => {
+                self.pool.spares.lock().add(spare, now)
+            }
+            Some(surplus) => surplus.terminate(),
+            None => {}
         }
     }
 

@@ -10,7 +10,7 @@ use bellwether_core::group::Set;
 use bellwether_core::status::PostgresTrouble;
 use bellwether_core::{Moment, Reason};
 use bellwether_postgres::startup::Startup;
-use bellwether_postgres::{Bond, Conditions, Demand, Offer, Report, Role, Step};
+use bellwether_postgres::{Bond, Conditions, Demand, Offer, Report, Role, Session, Step};
 use tokio::time::timeout;
 
 use super::{BACK_OFF, FULL, Place, Pools, Unopened};
@@ -39,7 +39,7 @@ const NO_ROOM: Report = Report::fixed(
 
 pub(in super::super) struct Pooling {
     pools: Arc<Pools>,
-    /// Hashes of its startup packet, with and without the name of its application.
+    /// Hashes of its startup packet, with and without its settings.
     packets: [u64; 2],
     /// What a catalog must include to know all that the session has run.
     pub(in super::super) definitions: u64,
@@ -77,8 +77,8 @@ impl Pooling {
     ) -> Box<Self> {
         let (pools, anonymous) = (Pools::of(cluster), startup.anonymous());
         Box::new(Self {
-            packets: [&*startup.application(), ""]
-                .map(|name| pools.hasher.hash_one((anonymous.packet(), name))),
+            packets: [(anonymous, &*startup.application()), (startup.shared(), "")]
+                .map(|(startup, name)| pools.hasher.hash_one((startup.packet(), name))),
             pools,
             era,
             definitions: 0,
@@ -93,15 +93,25 @@ impl Pooling {
     }
 
     /// Connections of the same kind would get the same from a login.
-    fn kinds(&self, role: Role, cluster: &Cluster) -> [u64; 2] {
-        self.packets
-            .map(|packet| packet ^ self.era ^ cluster.transport ^ role as u64)
+    fn kinds(&self, role: Role, cluster: &Cluster, session: &Session) -> [u64; 2] {
+        [
+            self.packets[0],
+            self.packets[usize::from(!session.needs_own_login())],
+        ]
+        .map(|packet| packet ^ self.circumstances(role, cluster))
     }
 
-    /// A connection that replaces that of another application gets no name, so that it serves both.
-    fn opens_anonymous(&self, place: &Place) -> bool {
-        (place.replaced.as_ref().and_then(|replaced| replaced.kind))
-            .is_some_and(|(packet, _)| packet != self.packets[0])
+    /// A hash of what makes logins with the same packet differ.
+    const fn circumstances(&self, role: Role, cluster: &Cluster) -> u64 {
+        self.era ^ cluster.transport ^ role as u64
+    }
+
+    /// A connection that replaces one with other settings gets none, so that it serves every session from then on. As long as all
+    /// clients are alike, connections log in with their settings, which saves applying those after every reset.
+    fn opens_anonymous(&self, place: &Place, session: &Session) -> bool {
+        !session.needs_own_login()
+            && (place.replaced.as_ref().and_then(|replaced| replaced.kind))
+                .is_some_and(|(packet, _)| packet != self.packets[0])
     }
 
     fn begin_wait(&mut self, now: Moment) -> Moment {
@@ -179,7 +189,7 @@ impl Driver {
             pooling.end_wait(None);
             return Turn::Usual;
         };
-        // Its handover has failed.
+        // Its handover has failed, or the statement needs a new connection.
         if place.connection.is_some() {
             place.replaced = place.connection.take();
         }
@@ -196,7 +206,7 @@ impl Driver {
         let now = pooling.timer.wheel().recent();
         let (since, kinds) = (
             pooling.begin_wait(now),
-            pooling.kinds(Role::Primary, &self.cluster),
+            pooling.kinds(Role::Primary, &self.cluster, &self.session),
         );
         match place.poll_grant(Some(kinds), since, self.cx.worker.id, task) {
             Poll::Ready(PostgresLoan::Opened) => Turn::Open,
@@ -262,6 +272,7 @@ impl Driver {
             }
             demand.recalls = self.role.recalls();
             demand.patience = place.patience();
+            demand.is_rare = place.is_rarely_short();
             offer = self.session.offer(role, Some(demand));
             if matches!(offer, Offer::Now | Offer::AfterInspection) {
                 place.count_demand();
@@ -289,11 +300,11 @@ impl Driver {
 
     /// Gives the session the connection that its place has got.
     pub(in super::super) fn borrow(&mut self, role: Role, loan: PostgresLoan) -> Option<()> {
-        let kinds = self.pooling.as_ref()?.kinds(role, &self.cluster);
+        let circumstances = self.pooling.as_ref()?.circumstances(role, &self.cluster);
         let (pooling, place) = self.pooled(role)?;
         let pooled = place.connection.as_mut()?;
-        let name = usize::from(pooled.is_anonymous);
-        pooled.kind.get_or_insert((pooling.packets[name], kinds[name]));
+        let packet = pooling.packets[usize::from(pooled.is_anonymous)];
+        pooled.kind.get_or_insert((packet, packet ^ circumstances));
         pooling.end_wait(Some(loan));
         let backend = std::mem::take(&mut pooled.backend);
         self.session.borrow(role, backend, loan == PostgresLoan::Own);
@@ -303,7 +314,9 @@ impl Driver {
     /// Opens the connection for which the pool has given room.
     pub(in super::super) async fn open_primary(&mut self) -> Option<()> {
         let (pooling, place) = (self.pooling.as_mut()?, self.primary.as_mut()?.place()?);
-        let anonymous = pooling.opens_anonymous(place).then(|| self.startup.anonymous());
+        let anonymous = pooling
+            .opens_anonymous(place, &self.session)
+            .then(|| self.startup.shared());
         let mut caller = SessionCaller {
             client: &mut self.client,
             startup: anonymous.as_ref().unwrap_or(&self.startup),
@@ -319,6 +332,7 @@ impl Driver {
             Err(order) => self.obey(order?),
             Ok(Ok((login, connected))) => {
                 place.opened(self.cx.pooled(*login, connected, caller.startup));
+                self.count_login(Role::Primary);
                 self.borrow(Role::Primary, PostgresLoan::Opened);
                 self.try_primary();
             }
@@ -342,11 +356,24 @@ impl Driver {
         Some(())
     }
 
+    fn count_login(&mut self, role: Role) -> Option<()> {
+        let size = self.cx.pool_size();
+        let (_, place) = self
+            .pooled(role)
+            .filter(|(_, place)| place.connection.is_some())?;
+        let (why, (subject, _)) = (place.count_login(size)?, place.describe());
+        self.cluster
+            .set_postgres_trouble(PostgresTrouble::PoolLogins, &subject, Some(&why));
+        Some(())
+    }
+
     /// Gets a connection to its replica, which is the only one in `among`. Returns the time at which that was opened.
     pub(in super::super) async fn borrow_replica(&mut self, among: &Set) -> Option<Moment> {
         if self.session.server(Role::Replica).is_none() {
             let (kinds, worker) = (
-                self.pooling.as_ref()?.kinds(Role::Replica, &self.cluster),
+                self.pooling
+                    .as_ref()?
+                    .kinds(Role::Replica, &self.cluster, &self.session),
                 self.cx.worker.id,
             );
             let (pooling, place) = self.pooled(Role::Replica)?;
@@ -358,6 +385,7 @@ impl Driver {
             };
             if loan == PostgresLoan::Opened {
                 Box::pin(self.open_pooled_replica(among)).await?;
+                self.count_login(Role::Replica);
             }
             self.borrow(Role::Replica, loan);
         }
@@ -365,11 +393,11 @@ impl Driver {
     }
 
     async fn open_pooled_replica(&mut self, among: &Set) -> Option<()> {
-        let (pooling, place) = self.pooled(Role::Replica)?;
-        let is_anonymous = pooling.opens_anonymous(place);
+        let (pooling, place) = (self.pooling.as_ref()?, self.replica.as_mut()?.place()?);
+        let is_anonymous = pooling.opens_anonymous(place, &self.session);
         place.close().await;
         let startup = if is_anonymous {
-            self.startup.anonymous()
+            self.startup.shared()
         } else {
             self.startup.clone()
         };
