@@ -16,11 +16,15 @@ macro_rules! message_types {
         }
 
         impl $name {
+            #[inline]
             pub(super) const fn of(message: Message<'_>) -> Self {
-                match message.kind() {
-                    $($letter $(| $also)? => Self::$variant,)*
-                    _ => Self::Other,
-                }
+                // A `match` compiles to a jump table, which is too large to be inlined.
+                const BY_LETTER: &[$name; 256] = &{
+                    let mut all = [$name::Other; 256];
+                    $(all[$letter as usize] = $name::$variant; $(all[$also as usize] = $name::$variant;)?)*
+                    all
+                };
+                BY_LETTER[message.kind() as usize]
             }
 
             pub(super) fn write(self, out: &mut BytesMut, parts: &[&[u8]]) {

@@ -80,6 +80,7 @@ impl Session {
     }
 
     /// True while the primary answers the proxy. Begins an inspection that is due.
+    #[inline]
     fn is_primary_occupied(&mut self, conditions: &Conditions<'_>) -> bool {
         let Some(primary) = &mut self.primary else {
             self.prepares_to_move = false;
@@ -88,6 +89,15 @@ impl Session {
         if self.status != Status::Idle || primary.exchange.is_working() || primary.exchange.owes_proxy() {
             return primary.exchange.owes_proxy();
         }
+        self.begin_due_inspection(conditions)
+    }
+
+    /// True if one has begun.
+    #[inline(never)]
+    fn begin_due_inspection(&mut self, conditions: &Conditions<'_>) -> bool {
+        let Some(primary) = &mut self.primary else {
+            return false;
+        };
         let due = if let Some(carries_value) = self.lending.as_mut().and_then(|lending| lending.asks.take()) {
             if carries_value {
                 inspection::ask_last_value(primary);
@@ -489,7 +499,7 @@ impl Session {
         let text = text_of(message);
         let mut traits = match Command::of(message) {
             Command::Parse => Traits::of_prepared(text, conditions.catalog),
-            _ => Traits::of(text, conditions.catalog),
+            _ => Traits::of_query(text, conditions.catalog),
         };
         if message.missing() > 0 || !self.state.told.can_lex(text) {
             traits.kind = Kind::Write;

@@ -1,9 +1,11 @@
-//! Texts that come again and again, so that each thread keeps its last judgements: statements with parameters, and the list of
-//! columns of a long read, which is most of what an ORM sends and the same whatever values follow it.
+//! Texts that come again and again, so that each thread keeps its last judgements: statements with parameters or with only
+//! numbers as values, and the list of columns of a long read, which is most of what an ORM sends and the same whatever
+//! values follow it.
 
 use std::cell::RefCell;
 
-use memchr::{memmem, memrchr};
+use memchr::{memchr3, memmem, memrchr};
+use smallvec::SmallVec;
 use squawk_lexer::TokenKind;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -12,6 +14,8 @@ use super::{Kind, Traits};
 use crate::Catalog;
 
 const LENGTHS: std::ops::Range<usize> = 128..8192;
+/// A longer text is mostly its list of columns.
+const MAX_SHAPE: usize = 256;
 const SLOTS: usize = 128;
 
 /// Each with its text and the version of the catalog.
@@ -29,7 +33,42 @@ fn recall<T: Clone>(known: &Judgements<T>, text: &[u8], catalog: &Catalog, judge
     judgement.clone()
 }
 
+/// The text with a zero in place of each number, whose value changes no judgement. None if it has a string or a comment.
+fn without_numbers(text: &[u8]) -> Option<SmallVec<[u8; MAX_SHAPE]>> {
+    if text.len() > MAX_SHAPE || memchr3(b'\'', b'$', b'/', text).is_some() {
+        return None;
+    }
+    let (mut shape, mut start, mut is_quoted) = (SmallVec::new(), 0, false);
+    for (index, pair) in text.windows(2).enumerate() {
+        match pair {
+            [b'"', _] => is_quoted = !is_quoted,
+            b"--" => return None,
+            [b' ' | b'=' | b'(' | b',' | b'-', b'0'..=b'9'] if !is_quoted => {
+                shape.extend_from_slice(&text[start..=index]);
+                shape.push(b'0');
+                start = index
+                    + 1
+                    + text[index + 1..]
+                        .iter()
+                        .take_while(|byte| byte.is_ascii_digit())
+                        .count();
+            }
+            _ => {}
+        }
+    }
+    shape.extend_from_slice(&text[start..]);
+    Some(shape)
+}
+
 impl Traits {
+    /// As [`Self::of`], for a text that contains its values.
+    pub(crate) fn of_query(text: &[u8], catalog: &Catalog) -> Self {
+        match &without_numbers(text) {
+            Some(shape) => Self::of_prepared(shape, catalog),
+            None => Self::of(text, catalog),
+        }
+    }
+
     /// As [`Self::of`], for a text whose values come apart from it.
     pub(crate) fn of_prepared(text: &[u8], catalog: &Catalog) -> Self {
         match text.len() < LENGTHS.end {

@@ -368,3 +368,20 @@ fn a_custom_setting_in_a_tail_is_found_wherever_the_pieces_end() {
         }
     }
 }
+
+#[test]
+fn numbers_in_names_are_not_taken_for_values() {
+    let catalog = Catalog::of(&[["word", "a 1", "differs", ""], ["word", "t1", "differs", ""]]);
+    for text in [
+        "table \"a 1\"",
+        "table \"a 2\"",
+        "-- \"\ntable \"a 1\"",
+        "select -12,3 from t1",
+        "select (1e5) from t2 limit 21",
+        "deallocate s1",
+    ] {
+        let [remembered, whole] =
+            [Traits::of_query, Traits::of].map(|of| format!("{:?}", of(text.as_bytes(), &catalog)));
+        assert_eq!(remembered, whole, "{text}");
+    }
+}
