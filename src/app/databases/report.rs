@@ -206,11 +206,12 @@ impl Report {
             .is_none_or(|(own, theirs)| own.covers(theirs))
     }
 
-    /// False if its position may be beyond that of `other` without including it. Two MariaDB primaries give out the same sequence
+    /// False if its position may be beyond that of `other` without including it. Two MariaDB or Redis primaries give out the same
     /// numbers for different writes, so only what one of them has replicated proves anything.
     pub(super) fn has_replicated_all_of(&self, other: &Self) -> bool {
         let Some(applied) = &self.facts.applied else {
-            return true;
+            return (self.facts.forked_at.zip(other.said.position.as_ref()))
+                .is_none_or(|(fork, theirs)| Position::U64(fork).covers(theirs));
         };
         let applied = PositionType::Vector.parse(applied).ok();
         (applied.zip(other.said.position.as_ref())).is_some_and(|(applied, theirs)| applied.covers(theirs))

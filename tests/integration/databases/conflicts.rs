@@ -156,3 +156,24 @@ async fn a_former_primary_that_returns_after_its_successor_has_crashed_gets_no_w
     accept(&proxy).await;
     writes_go_to(&proxy, "a").await;
 }
+
+#[tokio::test]
+async fn a_new_proxy_prefers_a_promoted_redis_only_if_the_old_primary_has_written_nothing_since() {
+    for has_diverged in [false, true] {
+        let ([old, new], [a, b]) = pair().await;
+        new.ask(&["replicaof", "no", "one"]);
+        new.ask(&["set", "b", "a longer value than the other"]);
+        if has_diverged {
+            old.ask(&["set", "a", "1"]);
+        }
+        let site = Site::new(&[("a", a), ("b", b)]);
+        let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
+        asked_again(&proxy).await;
+        if has_diverged {
+            phase_is(&proxy, "conflict").await;
+            write(&proxy, "").await.is_refusal(503, "leader_conflict");
+        } else {
+            writes_go_to(&proxy, "b").await;
+        }
+    }
+}
