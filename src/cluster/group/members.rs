@@ -90,6 +90,17 @@ impl GroupSnapshot {
         self.condition(member) == MemberCondition::Silent
     }
 
+    /// True if a database has been taken out of service because it is down or shutting down.
+    pub fn has_stopped(&self, member: Member) -> bool {
+        matches!(
+            self.condition(member),
+            MemberCondition::Fails | MemberCondition::Stopping
+        ) && self
+            .view
+            .member(member)
+            .is_some_and(|known| known.role == Role::Reserved)
+    }
+
     /// The members that these endpoints are.
     pub fn members(&self, endpoints: &[Endpoint], places: &[u32]) -> Set {
         let members = places.iter().filter_map(|place| {

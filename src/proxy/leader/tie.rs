@@ -38,6 +38,7 @@ pub(crate) struct Tie {
     bears_conflict: bool,
     writer: Option<OpenWriter>,
     review: Review,
+    subject: (Open, Operation),
     timer: Timer,
     /// Bytes that the member had sent at the last review.
     received: u64,
@@ -69,6 +70,7 @@ impl Tie {
             bears_conflict: routing.policy.choice == CapPreference::Ap,
             writer: None,
             review,
+            subject: (open, routing.operation),
             timer,
             received: 0,
             verdict: Verdict::Stay,
@@ -105,7 +107,7 @@ impl Tie {
         index: usize,
         routing: &LeaderRouting,
     ) {
-        self.review = Review::new(open, routing);
+        (self.review, self.subject) = (Review::new(open, routing), (open, routing.operation));
         if self.endpoint != cluster.endpoints[index].state.id {
             (self.endpoint, self.member) = (cluster.endpoints[index].state.id, member_of(cluster, index));
         }
@@ -178,9 +180,12 @@ impl Tie {
         let member = group
             .member(0, self.endpoint)
             .or_else(|| group.with_id(self.member?));
-        let is_down = member
-            .is_none_or(|member| group.is_silent(cluster, member, now) || group.is_frozen(member))
-            || own.is_some_and(Endpoint::is_down);
+        // An application may keep a read waiting for its stopped database. Whatever else is open there ends with that database.
+        let has_stopped =
+            |member| self.subject == (Open::Request, Operation::Read) && group.has_stopped(member);
+        let is_down = member.is_none_or(|member| {
+            group.is_silent(cluster, member, now) || group.is_frozen(member) || has_stopped(member)
+        }) || own.is_some_and(Endpoint::is_down);
         let status = |other| {
             let refuses = |index: usize| {
                 cluster.endpoints[index]

@@ -180,3 +180,22 @@ async fn a_former_primary_that_returns_writable_gets_no_writes_even_when_its_suc
         super::conflicts::writes_go_to(proxy, "a").await;
     }
 }
+
+#[tokio::test]
+async fn a_waiting_read_moves_when_the_database_behind_its_application_stops() {
+    let ([_primary, mut replica], [a, b]) = pair().await;
+    let site = Site(vec![(Upstream::named("a"), a), (Upstream::stalls(), b)]);
+    let route = "{ cluster: app, consistency: eventual, timeout: 5s }";
+    let proxy = proxy(&site.config(route, "preset: redis, max_age: 1m")).await;
+    phase_is(&proxy, "steady").await;
+    let read = async {
+        while site.0[1].0.connections() == 0 {
+            assert_eq!(get(proxy.web(), "/").await.text(), "a");
+        }
+    };
+    let stop = async {
+        eventually("a read waits", || site.0[1].0.connections() > 0).await;
+        replica.kill();
+    };
+    crate::support::soon("the read", async { tokio::join!(read, stop) }).await;
+}
