@@ -193,8 +193,7 @@ impl Catalog {
             {
                 effects & !(DIFFERS | VOLATILE) | DERIVED | FOLDS
             }
-            "immutable" => effects | DERIVED,
-            "derived" => effects | DERIVED,
+            "immutable" | "derived" => effects | DERIVED,
             "volatile" => effects | DERIVED | VOLATILE,
             "differs" => effects | DIFFERS,
             _ => effects | HIDDEN,

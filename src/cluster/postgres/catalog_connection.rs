@@ -7,7 +7,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::SharedCatalog;
 use crate::Cluster;
@@ -20,11 +19,13 @@ const LOOK: Duration = Duration::from_millis(250);
 const WITHOUT_SESSION: u32 = 4;
 const UNUSED: u32 = 40;
 
-pub(super) struct Permits(Arc<Semaphore>);
+/// Counts the kept connections by its references.
+#[derive(Default)]
+pub(super) struct Permits(Arc<()>);
 
-impl Default for Permits {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(MOST)))
+impl Permits {
+    fn take(&self) -> Option<Arc<()>> {
+        Some(Arc::clone(&self.0)).filter(|permit| Arc::strong_count(permit) <= MOST + 1)
     }
 }
 
@@ -32,7 +33,7 @@ struct Kept {
     connection: PostgresConnection,
     endpoint: u64,
     settings: Option<DatabaseSettings>,
-    _permit: OwnedSemaphorePermit,
+    _permit: Arc<()>,
 }
 
 /// The task that watches the connection owns it, so that it ends together with its worker.
@@ -54,8 +55,8 @@ impl CatalogConnection {
         cluster: &Arc<Cluster>,
         index: usize,
     ) {
-        let permit = match Arc::clone(&cluster.state.postgres.catalog_connections.0).try_acquire_owned() {
-            Ok(permit) if connection.can_be_spared().await => permit,
+        let permit = match cluster.state.postgres.catalog_connections.take() {
+            Some(permit) if connection.can_be_spared().await => permit,
             _ => return connection.close().await,
         };
         let slot = Arc::new(Mutex::new(Some(Kept {

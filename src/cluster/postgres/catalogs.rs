@@ -175,7 +175,7 @@ impl SharedCatalog {
             true => {
                 self.connection
                     .keep(connection, Arc::downgrade(self), cluster, index)
-                    .await
+                    .await;
             }
             false => connection.close().await,
         }

@@ -179,7 +179,7 @@ impl Session {
                     .map(|statement| statement.traits(conditions.catalog))
                 {
                     Some(traits) if traits.has(BINDS_SETTINGS) => {
-                        self.run(link, role, &traits.bound(&binding.content), conditions)
+                        self.run(link, role, &traits.bound(&binding.content), conditions);
                     }
                     Some(traits) => self.run(link, role, &traits, conditions),
                     None => self.run(link, role, &Traits::write(HIDDEN), conditions),

@@ -337,8 +337,10 @@ impl Exchange {
             }
             // The client got these notices when it prepared the statement.
             (Notice | Response::Row, Some(Owed::Supply(_) | Owed::Aside)) => return Event::Hidden,
-            (Ready, Some(Owed::Split)) if std::mem::take(&mut self.has_failed) => Event::SplitFailed,
-            (Ready, Some(Owed::Split)) => Event::Hidden,
+            (Ready, Some(Owed::Split)) => match std::mem::take(&mut self.has_failed) {
+                true => Event::SplitFailed,
+                false => Event::Hidden,
+            },
             (Parsed, Some(Owed::Parse(statement))) => Event::Parsed(Rc::clone(statement)),
             (Bound, Some(Owed::Bind(binding))) => Event::Bound(std::mem::take(binding)),
             (_, Some(Owed::Describe(subject))) if response.is_description() => {

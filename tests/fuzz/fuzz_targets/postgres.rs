@@ -10,7 +10,7 @@ use bellwether_postgres::{
 fn login(input: &[u8]) -> Option<()> {
     if let Ok(Some((Opening::Startup(startup), length))) = Opening::read(input) {
         assert_eq!(startup.packet(), &input[..length]);
-        _ = (startup.database(), startup.is_replication());
+        _ = (startup.database(), startup.is_replication(), startup.shared());
     }
     let client = ClientExchange::new(b"", None);
     _ = client.challenge(input);

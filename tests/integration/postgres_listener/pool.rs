@@ -477,7 +477,7 @@ async fn a_function_that_was_just_made_past_the_proxy_keeps_its_effects() {
 async fn sessions_that_fill_the_server_make_room_for_the_catalog() {
     let (primary, _replica, proxy) = pooled("pool: 1", "").await;
     primary.sql("alter role plain nosuperuser");
-    primary.sql("create database small");
+    primary.sql("create database small connection limit 9");
     let connect = || Client::to(proxy.web(), "small");
     let (one, other) = (connect().await, connect().await);
     one.query("begin").await;

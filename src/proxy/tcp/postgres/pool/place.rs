@@ -240,7 +240,7 @@ impl Place {
         drop(pool);
         match surplus {
             Some(spare) if is_kept && spare.backend.can_be_shared() => {
-                self.pool.spares.lock().add(spare, now)
+                self.pool.spares.lock().add(spare, now);
             }
             Some(surplus) => surplus.terminate(),
             None => {}
