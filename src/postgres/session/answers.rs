@@ -18,6 +18,8 @@ use crate::frame::{self, Message};
 use crate::sql::{Kind, Traits};
 use crate::{Obstacle, Report};
 
+const MAX_UNKNOWN_CALLS: usize = 64;
+
 impl Session {
     #[inline]
     pub(super) fn take_answers(&mut self, role: Role, conditions: &Conditions<'_>) {
@@ -313,7 +315,15 @@ impl Session {
         } else if (self.transaction.effects | effects) & DEFINES == 0 {
             effects &= !UNKNOWN;
         }
-        self.news.is_ahead |= effects & UNKNOWN != 0;
+        if effects & UNKNOWN != 0
+            && let Some(lending) = &mut self.lending
+        {
+            self.news.is_ahead = true;
+            let room = MAX_UNKNOWN_CALLS - lending.unknown_calls.len();
+            lending
+                .unknown_calls
+                .extend(traits.unknown_calls().iter().take(room).cloned());
+        }
         if conditions.has_new_name(traits) && catalog.version != 0 {
             self.news.unknown = Some(traits.unknown);
         }

@@ -2,6 +2,7 @@
 //!
 //! One that would lose nothing gives it at once. Any other keeps it until somebody waits, so a pool with room costs no inspection.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Buf as _;
@@ -14,9 +15,9 @@ use super::message::{Command, Response, SYNC};
 use super::statements::Statement;
 use super::{Conditions, PIECE, Role, Session, Stage};
 use crate::Catalog;
-use crate::effects::{BEGINS, LOCKS, PARTS, RECALLS, WRITES};
+use crate::effects::{BEGINS, HIDES, LOCKS, PARTS, RECALLS, WRITES};
 use crate::frame::Message;
-use crate::sql::Kind;
+use crate::sql::{Kind, Name};
 
 /// Time in which a client uses what it has just prepared.
 const PROMPT: Duration = Duration::from_millis(20);
@@ -111,6 +112,8 @@ pub(super) struct Lending {
     pub(super) has_prepared: bool,
     /// An inspection is due, and whether that is to include `lastval`.
     pub(super) asks: Option<bool>,
+    /// Functions that it has called on its present connection before any catalog had them.
+    pub(super) unknown_calls: BTreeSet<Name>,
 }
 
 impl Session {
@@ -215,6 +218,22 @@ impl Session {
         }
         lending.asks = Some(carries_value);
         Offer::AfterInspection
+    }
+
+    /// Pins the session if the catalog for which it has waited shows that one of its calls would have done so.
+    pub(super) fn judge_unknown_calls(&mut self, catalog: &Catalog) {
+        if let Some(lending) = &mut self.lending
+            && !lending.unknown_calls.is_empty()
+            && !self.state.residue.is_ahead_of_catalog()
+        {
+            let hides = |name: Name| {
+                let marks = catalog.of_name(&name);
+                (marks.called | marks.anywhere) & HIDES != 0
+            };
+            if std::mem::take(&mut lending.unknown_calls).into_iter().any(hides) && self.primary.is_some() {
+                self.state.residue.add(HIDES);
+            }
+        }
     }
 
     /// True if it may have run code that only a new catalog can explain.

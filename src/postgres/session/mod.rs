@@ -342,6 +342,7 @@ impl Session {
         if conditions.has_caught_up {
             self.state.residue.catch_up();
         }
+        self.judge_unknown_calls(conditions.catalog);
         self.take_answers(Role::Replica, conditions);
         if self.replica.as_ref().is_some_and(|replica| replica.is_gone()) {
             self.lose_replica();

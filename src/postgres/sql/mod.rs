@@ -258,7 +258,10 @@ impl Traits {
                     self.if_written |= marks.written;
                     if arguments.is_some() && marks.called & UNKNOWN != 0 {
                         match may_be_call(&tokens[..index], *has_distinct) {
-                            true => self.unknown = xxhash_rust::xxh3::xxh3_64_with_seed(&name, self.unknown),
+                            true => {
+                                self.unknown = xxhash_rust::xxh3::xxh3_64_with_seed(&name, self.unknown);
+                                self.changes.get_or_insert_default().unknown.push(name.clone());
+                            }
                             false => marks.called = 0,
                         }
                     }

@@ -19,12 +19,18 @@ pub(super) struct Changes {
     resets: Vec<Name>,
     /// Calls of `set_config` that depend on parameters.
     pub(super) calls: Vec<Call>,
+    /// Functions that the catalog lacks, and whose changes are therefore not known yet.
+    pub(super) unknown: Vec<Name>,
 }
 
 impl Traits {
     /// The settings that it returns to the values which they had at login.
     pub(crate) fn resets(&self) -> &[Name] {
         self.changes.as_ref().map_or(&[], |changes| &changes.resets)
+    }
+
+    pub(crate) fn unknown_calls(&self) -> &[Name] {
+        self.changes.as_ref().map_or(&[], |changes| &changes.unknown)
     }
 
     pub(super) fn add_reset(&mut self, name: &[u8]) {

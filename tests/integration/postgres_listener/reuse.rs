@@ -319,3 +319,13 @@ async fn status_says_that_relayed_logins_bypass_the_pool() {
     assert_eq!(psql_at(proxy.web().port(), "user=shop"), "in");
     status_has(&proxy, "postgres_pool_unused").await;
 }
+
+#[tokio::test]
+async fn a_new_function_pins_its_caller_once_the_catalog_shows_what_it_does() {
+    let (primary, _replica, proxy) = pooled("pool: 1", "").await;
+    let (one, other) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
+    primary.sql("create function put(text) returns text language sql as $$ select set_config('app.' || $1, 'a', false) $$");
+    assert_eq!(one.query("select put('tenant')").await, "a");
+    assert_ne!(other.query("show app.tenant").await, "a");
+    assert_eq!(one.query("show app.tenant").await, "a");
+}
