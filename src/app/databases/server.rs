@@ -344,7 +344,8 @@ impl Server {
                     "is still in conflict with {}: that server was a primary too, and may have writes that this one lacks",
                     rival.location
                 ),
-                "To keep the other server's data, bring it back as a primary and demote this one. To give up that data \
+                "To keep the other server's data, bring it back as a primary, check that it still has that data, \
+                 and back up this server before you demote it. To give up that data \
                  and send writes here, run `bellwether leader CLUSTER accept-epoch`.",
             );
         }
@@ -360,7 +361,8 @@ impl Server {
             ),
             (_, Some(Behind::Successor(other)), _) => trouble(
                 &format!("is a former primary that still accepts writes: {other} has replaced it"),
-                "Stop this server or make it read-only, and rebuild it as a replica. It gets no traffic until then. Only if \
+                "Stop this server or make it read-only, save any writes that only it has, and \
+                 rebuild it as a replica. It gets no traffic until then. Only if \
                  its successor is lost for good, run `bellwether leader CLUSTER accept-epoch` to give up that server's data.",
             ),
             (_, Some(Behind::Replica(other)), _) => trouble(

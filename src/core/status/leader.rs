@@ -65,7 +65,8 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
                 reached from this machine.",
         ),
         GroupPhase::Conflict => new("leader_conflict", format!("{name} has more than one leader")).you(
-            "Find out which member has the latest data, and stop or demote the others. If the conflict \
+            "Each may have writes that the others lack, whatever their positions say, so back them up first. Then \
+                choose the one to keep, and stop or demote the others. If the conflict \
                 remains after you have stopped them, confirm your choice with `accept-epoch`.",
         ),
         GroupPhase::Fenced => new("fenced", format!("The epoch of {name} has gone backwards"))
