@@ -179,7 +179,7 @@ class SqlStack(Stack):
         if self.keeps_connections:
             self.limits = {
                 ("replacement", "brief harm"): "A session stays with the old process, and ends shortly before `drain.max`.",
-                ("read-only-primary", "harm to readers"): "While there is no primary, logins and transactions wait, even if they only read.",
+                ("read-only-primary", "harm to readers"): "Logins, `BEGIN`, `SET` and preparing a statement need a primary.",
             }
         else:
             reason = "While clients keep logging in, each proxy has the server check one of their logins every second."

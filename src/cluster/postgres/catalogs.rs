@@ -15,7 +15,7 @@ use bellwether_postgres::Catalog;
 use parking_lot::Mutex;
 
 use super::catalog_connection::CatalogConnection;
-use super::{QUESTION, is_outage, within};
+use super::{QUESTION, VerifierSource, is_outage, within};
 use crate::Cluster;
 use crate::group::database::{Failure, FailureKind, PostgresConnection};
 use bellwether_net::wheel::Wheel;
@@ -162,6 +162,20 @@ impl SharedCatalog {
         index: usize,
         known: &str,
     ) -> Result<(String, Option<Catalog>), Failure> {
+        // The proxy has a connection to its own database anyway, but a whole load would keep logins waiting there.
+        let is_own = cluster
+            .database()
+            .is_some_and(|own| own.dbname.as_deref().unwrap_or("postgres") == self.database);
+        let ask = |source: Arc<VerifierSource>| async move { source.connection.fingerprint().await };
+        if is_own
+            && !known.is_empty()
+            && cluster
+                .ask_postgres(index, ask)
+                .await
+                .is_ok_and(|found| found == known)
+        {
+            return Ok((known.to_owned(), None));
+        }
         let (connection, result) = if let Some(kept) = self.connection.take(cluster, index)
             && let Ok(found) = within(QUESTION, kept.catalog(known)).await
         {
@@ -171,7 +185,7 @@ impl SharedCatalog {
             let result = new.catalog(known).await;
             (new, result)
         };
-        match result.is_ok() {
+        match result.is_ok() && !is_own {
             true => {
                 self.connection
                     .keep(connection, Arc::downgrade(self), cluster, index)

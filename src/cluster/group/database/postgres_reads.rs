@@ -194,8 +194,8 @@ impl PostgresConnection {
         self.rows(HAS_ROOM, &[]).await.is_ok_and(|rows| !rows.is_empty())
     }
 
-    /// The fingerprint of the catalog, and the catalog unless that is the `known` one.
-    pub(crate) async fn catalog(&self, known: &str) -> Result<(String, Option<Catalog>), Failure> {
+    /// A value that changes whenever the catalog of this connection's database does.
+    pub(crate) async fn fingerprint(&self) -> Result<String, Failure> {
         if self.fingerprint_query.get().is_none() {
             _ = self
                 .fingerprint_query
@@ -208,12 +208,15 @@ impl PostgresConnection {
         } else {
             self.rows(Catalog::FINGERPRINT, &[]).await?
         };
-        let fingerprint = rows
-            .first()
-            .map_or(Ok(""), |row| row.try_get(0))
-            .map_err(failed)?;
+        rows.first()
+            .map_or(Ok(String::new()), |row| row.try_get(0).map_err(failed))
+    }
+
+    /// The fingerprint of the catalog, and the catalog unless that is the `known` one.
+    pub(crate) async fn catalog(&self, known: &str) -> Result<(String, Option<Catalog>), Failure> {
+        let fingerprint = self.fingerprint().await?;
         if fingerprint == known {
-            return Ok((fingerprint.to_owned(), None));
+            return Ok((fingerprint, None));
         }
         let rows = self.rows(Catalog::DEFINITIONS, &[]).await?;
         let judging = tokio::task::spawn_blocking(move || {
@@ -221,7 +224,7 @@ impl PostgresConnection {
             Catalog::of(&rows.iter().map(columns).collect::<Vec<_>>())
         });
         let catalog = judging.await.map_err(Failure::not_understood)?;
-        Ok((fingerprint.to_owned(), Some(catalog)))
+        Ok((fingerprint, Some(catalog)))
     }
 
     /// Says goodbye, so that the server logs no lost connection.
