@@ -139,6 +139,19 @@ impl Session {
         }
     }
 
+    /// True if a pooled connection would be closed with its session on mere suspicion, such as that of a lock which was released.
+    fn should_inspect_before_end(&self) -> bool {
+        let residue = &self.state.residue;
+        self.primary
+            .as_ref()
+            .is_some_and(|primary| primary.is_pooled && primary.exchange.is_quiet())
+            && !self.is_untracked
+            && !self.has_transaction()
+            && !residue.has_only_settings()
+            && residue.lasting_bond().is_none()
+            && !residue.has_failed_inspection()
+    }
+
     /// Handles the first message. Returns the number of bytes that are done with.
     fn take_request(&mut self, input: &[u8], conditions: &Conditions<'_>) -> Result<usize, Step> {
         let enough = if begins_with_text(input) && !self.request.is_skipping() {
@@ -165,6 +178,10 @@ impl Session {
         self.client.is_starved = message.is_none();
         let message = message.ok_or(Step::Wait)?;
         if Command::of(message) == Command::Terminate {
+            if self.should_inspect_before_end() {
+                self.inspect(self.state.residue.unknown(), false, conditions);
+                return Err(Step::Wait);
+            }
             // What it has sent before is still answered.
             if self
                 .primary

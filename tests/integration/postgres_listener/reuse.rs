@@ -329,3 +329,17 @@ async fn a_new_function_pins_its_caller_once_the_catalog_shows_what_it_does() {
     assert_ne!(other.query("show app.tenant").await, "a");
     assert_eq!(one.query("show app.tenant").await, "a");
 }
+
+#[tokio::test]
+async fn a_client_that_leaves_takes_its_connection_along_only_if_it_still_has_a_lock() {
+    let (_primary, _replica, proxy) = pooled("pool: 1", "").await;
+    let other = session(&proxy, &[]).await;
+    for (last, is_kept) in [("select pg_advisory_unlock_all()", true), ("select 1", false)] {
+        // This uses up the inspections that a session gets without need.
+        let one = session(&proxy, &["select pg_advisory_lock(1)"; 20]).await;
+        let process = one.query(PROCESS).await;
+        one.query(last).await;
+        one.ask(&[message(b'X', "")]).await;
+        assert_eq!(other.query(PROCESS).await == process, is_kept, "{last}");
+    }
+}
