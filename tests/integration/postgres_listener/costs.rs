@@ -79,7 +79,7 @@ async fn own_connections_do_not_grow_with_workers_and_a_catalog_outlasts_them() 
     let own = "select count(*) <= 4 from pg_stat_activity where usename = 'bellwether'";
     assert_eq!([primary.sql(own), replica.sql(own)], ["t", "t"]);
 
-    primary.sql("alter role bellwether connection limit 0");
+    primary.sql("alter role bellwether connection limit 0; create table needs_a_load ()");
     let client = &clients[0];
     let before = reads(&proxy, "catalog").await;
     eventually_async("an old catalog is no proof for a view", || async {
