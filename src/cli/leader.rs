@@ -298,8 +298,8 @@ mod tests {
         for (is_stale, otherwise) in [(false, "leader"), (true, "leader (not believed)")] {
             let view = json!({ "address": "a", "role": "leader", "stale_claimant": is_stale, "foreign": false, "said": [] });
             let view = serde_json::from_value(view).unwrap();
-            assert_eq!(member(&view, true), "leader (disputed)");
-            assert_eq!(member(&view, false), otherwise);
+            assert_eq!(member(&view, true), "leader (disputed); not heard");
+            assert_eq!(member(&view, false), format!("{otherwise}; not heard"));
         }
     }
 

@@ -181,9 +181,6 @@ class SqlStack(Stack):
                 ("replacement", "brief harm"): "A session stays with the old process, and ends shortly before `drain.max`.",
                 ("read-only-primary", "harm to readers"): "Logins, `BEGIN`, `SET` and preparing a statement need a primary.",
             }
-        else:
-            reason = "While clients keep logging in, each proxy has the server check one of their logins every second."
-            self.limits = {(event, "login checks"): reason for event in ("nothing", "paused-switchover")}
 
     def use_pool(self, held: int = 0) -> None:
         """`held` transactions stay open through the event, and no pool can lend their connections."""

@@ -14,7 +14,7 @@ from lab import EXTRA, NOTICE
 from pool_use import pool_use
 
 # Brief harm has a name of its own, so that a stack's reason for an ended session covers no outage.
-RULES = {"harm": "H", "brief harm": "H", "harm to readers": "H", "level": "L", "pay": "P", "login checks": "P", "status": "S"}
+RULES = {"harm": "H", "brief harm": "H", "harm to readers": "H", "level": "L", "pay": "P", "status": "S"}
 # A reader on a TCP port may be moved to the primary, and back.
 BRIEF = 2
 # A replica that was ejected or rebuilt has this long to get its share again.

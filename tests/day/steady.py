@@ -8,7 +8,6 @@ import asyncio
 import collections
 import contextlib
 import dataclasses
-import math
 import re
 import time
 from collections.abc import Iterator
@@ -114,14 +113,13 @@ async def measure_cell(cell: Cell) -> None:
             await read_all(cell, users, keys, READS)
         seconds = time.monotonic() - began
         logins = writes.logins + reads.logins
-        checks = 0 if stack.keeps_connections else len(cell.proxies) * math.ceil(seconds)
         # Otherwise the pools may still have been growing.
-        if logins <= checks:
+        if not logins:
             break
     await asyncio.gather(*(user.close() for user in instances))
     cell.figures.append(f"{logins} server logins in {seconds:.1f} s")
     if logins:
-        cell.fault("pay" if logins > checks else "login checks", f"{cell.figures[-1]} of steady state")
+        cell.fault("pay", f"{cell.figures[-1]} of steady state")
     judge_statements(cell, "writes and reads", writes, known, is_plain=False)
     judge_statements(cell, "reads", reads, known, is_plain=stack.keeps_connections and stack.has_plain_reads)
     if errors := [each.error for each in cell.operations[first:] if each.error]:

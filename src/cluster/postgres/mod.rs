@@ -118,6 +118,15 @@ impl Cluster {
         .await
     }
 
+    /// A value that changes whenever an endpoint could treat a login with the right password differently; none if it cannot tell.
+    pub async fn postgres_login_rules(&self, index: usize, role: &str, database: &str) -> Option<String> {
+        self.ask_postgres(index, |source| async move {
+            source.connection.login_rules(role, database).await
+        })
+        .await
+        .ok()?
+    }
+
     /// The number of further connections that an endpoint would accept; none if it does not tell.
     pub async fn free_postgres_connections(&self, index: usize) -> Option<i64> {
         let free = self

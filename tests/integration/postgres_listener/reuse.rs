@@ -343,3 +343,32 @@ async fn a_client_that_leaves_takes_its_connection_along_only_if_it_still_has_a_
         assert_eq!(other.query(PROCESS).await == process, is_kept, "{last}");
     }
 }
+
+#[tokio::test]
+async fn a_cached_login_ends_when_the_server_would_refuse_it() {
+    let (primary, _replica, proxy) = pooled("pool: 1", ROLES).await;
+    let log_in = || psql_at(proxy.web().port(), "user=shop");
+    primary.sql("create role banned");
+    let hba = format!(
+        "copy (values ('local all all trust'), ('host all +banned all reject'), ('host all,replication all all md5'))
+        to '{}'; select pg_reload_conf()",
+        primary.sql("show hba_file")
+    );
+    let ban = "grant banned to shop";
+    primary.sql(ban);
+    for (change, error, undo) in [
+        (&*hba, "rejects", "revoke banned from shop"),
+        (ban, "rejects", "revoke banned from shop"),
+        (
+            "alter role shop nologin",
+            "not permitted",
+            "alter role shop login",
+        ),
+    ] {
+        assert_eq!(log_in(), "in");
+        primary.sql(change);
+        // The repeated attempts keep the pool's connection open, so only the check of the login can refuse them.
+        eventually_async(change, || async { log_in().contains(error) }).await;
+        primary.sql(undo);
+    }
+}

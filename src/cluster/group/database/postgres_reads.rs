@@ -28,6 +28,12 @@ const STORED_BY_FUNCTION: &str = "select bellwether.verifier($1::name)
 const ACTIVITY: &str = "select concat_ws(' ', pg_conf_load_time(), string_agg(concat_ws(' ', id, pg_stat_get_db_tuples_inserted(id),
     pg_stat_get_db_tuples_updated(id), pg_stat_get_db_tuples_deleted(id)), ' ')) from pg_database, unnest(array[oid, 0]) id
     where datname = $1::name having current_setting('track_counts')::bool";
+/// Covers `pg_hba.conf` with its groups, the role, the database and their defaults. A login trigger can decide by anything, so a
+/// database that has one gives no row.
+const LOGIN_RULES: &str = "select concat_ws(' ', pg_conf_load_time(), r, d, has_database_privilege(r.oid, d.oid, 'connect'),
+    (select sum(hashtext(concat(roleid::regrole, m))) from pg_auth_members m),
+    (select sum(hashtext(s::text)) from pg_db_role_setting s where setrole in (0, r.oid)))
+    from pg_roles r, pg_database d where (rolname, datname) = ($1::name, $2::name) and to_jsonb(d) ->> 'dathasloginevt' is distinct from 'true'";
 const FREE_CONNECTIONS: &str =
     "select current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
     - coalesce(current_setting('reserved_connections', true)::int, 0) - sum(pg_stat_get_db_numbackends(oid)) from pg_database";
@@ -178,6 +184,15 @@ impl PostgresConnection {
     /// A value that changes soon after anything is written in a database, including its catalog. Any database can answer this.
     pub(crate) async fn activity(&self, database: &str) -> Result<Option<String>, Failure> {
         let rows = self.rows(ACTIVITY, &[(&database, Type::TEXT)]).await?;
+        rows.first()
+            .map_or(Ok(None), |row| row.try_get(0).map_err(failed))
+    }
+
+    /// A value that changes whenever the server could treat a login with the right password differently.
+    pub(crate) async fn login_rules(&self, role: &str, database: &str) -> Result<Option<String>, Failure> {
+        let rows = self
+            .rows(LOGIN_RULES, &[(&role, Type::TEXT), (&database, Type::TEXT)])
+            .await?;
         rows.first()
             .map_or(Ok(None), |row| row.try_get(0).map_err(failed))
     }

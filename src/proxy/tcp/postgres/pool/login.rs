@@ -1,5 +1,5 @@
 //! A login to a pool. The proxy checks the password first, so that no stranger gets a place. Then the primary decides, unless it has
-//! accepted the same key with the same startup packet within the last second.
+//! already accepted the same key with the same startup packet, under rules that were still in force a second ago.
 
 use std::collections::HashMap;
 use std::future::poll_fn;
@@ -43,12 +43,20 @@ const MOST: usize = 1024;
 /// An answer of the primary, with the time at which it was asked for. One client at a time asks.
 type Remembered<T> = Arc<tokio::sync::Mutex<Option<(Moment, T)>>>;
 
+/// A login that the primary has accepted.
+struct Consent {
+    /// The value of [`Logins::definitions`] when it was last confirmed.
+    definitions: u64,
+    /// What the server's decision depended on. None if only another login can confirm it.
+    rules: Option<String>,
+    said: Bytes,
+}
+
 #[derive(Default)]
 pub(super) struct Logins {
     /// The code of the request for a password, and the messages before it.
     methods: Mutex<HashMap<u64, Remembered<(u32, Bytes)>>>,
-    /// The number of `definitions` at the time, and the messages of the login.
-    consents: Mutex<HashMap<u64, Remembered<(u64, Bytes)>>>,
+    consents: Mutex<HashMap<u64, Remembered<Consent>>>,
     /// Counts commits with DDL.
     definitions: AtomicU64,
 }
@@ -162,9 +170,25 @@ impl ConnectionCx {
             pools.logins.definitions.load(Ordering::Acquire),
         );
         let mut consent = consent.lock().await;
-        let (primary, said) = match &*consent {
-            Some((at, (known, said))) if asked.since(*at) < CONSENT && *known >= definitions => {
-                (self.join_pool(found, startup), said.clone())
+        let is_current = (consent.as_ref())
+            .is_some_and(|(at, known)| asked.since(*at) < CONSENT && known.definitions >= definitions);
+        let (began, definitions) = (
+            self.worker.tools.wheel.now(),
+            pools.logins.definitions.load(Ordering::Acquire),
+        );
+        // With any other secret, only a login shows that the server still has the same password.
+        let rules = if !is_current && caller.written.is_none() && matches!(secret, Some(Secret::Stored(_))) {
+            let database = startup.database();
+            let query = Box::pin(found.0.postgres_login_rules(found.1, &role, &database));
+            timeout(BRIEF, query).await.ok().flatten()
+        } else {
+            None
+        };
+        let (primary, said) = match &mut *consent {
+            Some((_, known)) if is_current => (self.join_pool(found, startup), known.said.clone()),
+            Some((at, known)) if rules.is_some() && known.rules == rules => {
+                (*at, known.definitions) = (began, definitions);
+                (self.join_pool(found, startup), known.said.clone())
             }
             _ => {
                 // Until the server has accepted the key, it must not become the newest of its role.
@@ -176,13 +200,16 @@ impl ConnectionCx {
                     ..*caller
                 };
                 let is_known = consent.take().is_some() || code != CLEARTEXT;
-                let (began, definitions) = (
-                    self.worker.tools.wheel.now(),
-                    pools.logins.definitions.load(Ordering::Acquire),
-                );
                 let (primary, said) =
                     Box::pin(self.ask_for_consent(found, &mut caller, asked, is_known)).await?;
-                *consent = Some((began, (definitions, said.clone())));
+                *consent = Some((
+                    began,
+                    Consent {
+                        definitions,
+                        rules,
+                        said: said.clone(),
+                    },
+                ));
                 (primary, said)
             }
         };
