@@ -20,7 +20,6 @@ class Named(enum.Enum):
     ENDPOINT = "a problem that names an endpoint that suffers"
     SERVICE = "that users get errors or wait"
     IF_COSTLY = "a problem, if requests are lost"
-    OPTIONAL = "anything, because the lost requests got a response that is no failure of a server"
     NEVER = "nothing, unless requests are lost"
 
 
@@ -278,10 +277,10 @@ class Limited(Fault):
 
 
 class Undeployed(Fault):
-    """A 404 may be the right response, so a third of the requests is lost. The harm is to prefer the endpoint for its speed."""
+    """A 404 may be the right response, so only a comparison with the other endpoints shows the fault."""
 
     key, title, group = "undeployed", "one has lost its application, and answers 404 at once", "application"
-    told, service, rate, factor, named = "undeployed", 0.080, 20, 2.0, Named.OPTIONAL
+    told, service, rate, factor = "undeployed", 0.080, 20, 2.0
 
 
 class Unimplemented(Undeployed):

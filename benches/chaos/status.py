@@ -95,7 +95,7 @@ def errors(fault: Fault, row: dict) -> list[str]:
     is_harmless = fault.named is Named.NEVER and not lost
     if alarms := [problem for change in row["status"] if change["at"] < 0 or is_harmless for problem in relevant(change)]:
         found.append(f"false alarm {alarms[0]['cause']}")
-    if fault.named in (Named.ENDPOINT, Named.SERVICE) or (lost >= NOTICEABLE and fault.named is not Named.OPTIONAL):
+    if fault.named in (Named.ENDPOINT, Named.SERVICE) or lost >= NOTICEABLE:
         after = named_after(fault, row)
         if after is None or after > LIMIT:
             found.append("cause not named" if after is None else f"cause named after {after:.1f} s")

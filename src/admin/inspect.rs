@@ -564,7 +564,7 @@ impl AdaptiveView {
 }
 
 impl<'a> ClusterView<'a> {
-    fn new(cluster: &'a Cluster) -> Self {
+    fn new(cluster: &'a Cluster, now: Moment) -> Self {
         let cluster::ClusterSettings {
             protocol,
             proxy_protocol,
@@ -586,7 +586,11 @@ impl<'a> ClusterView<'a> {
                 ProxyVersion::V2 => "v2",
             }),
             endpoints: cluster.endpoints.len(),
-            available: cluster.endpoints.iter().filter(|e| e.is_usable()).count(),
+            available: cluster
+                .endpoints
+                .iter()
+                .filter(|e| cluster.is_reported_up(e, now))
+                .count(),
             in_flight: cluster.metrics.in_flight(),
             max_in_flight: *max_in_flight,
             waiting: cluster.state.gate().waiting(),
@@ -600,7 +604,11 @@ pub(super) async fn clusters(State(context): State<Arc<AdminContext>>) -> Respon
     let snapshot = context.cell.load();
     problem::ok(&Clusters {
         generation: snapshot.generation,
-        clusters: snapshot.clusters.iter().map(|c| ClusterView::new(c)).collect(),
+        clusters: snapshot
+            .clusters
+            .iter()
+            .map(|c| ClusterView::new(c, context.clock.now()))
+            .collect(),
     })
 }
 
@@ -628,7 +636,7 @@ pub(super) async fn cluster(
     let snapshot = context.cell.load();
     let cluster = find(&snapshot, &name)?;
     Ok(problem::ok(&OneCluster {
-        cluster: ClusterView::new(cluster),
+        cluster: ClusterView::new(cluster, context.clock.now()),
         members: members(&context, cluster),
     }))
 }
@@ -761,7 +769,13 @@ impl AskedView {
 }
 
 impl EndpointView {
-    fn new(endpoint: &Endpoint, set_aside: Option<Override>, drill: Option<DrillView>, now: Moment) -> Self {
+    fn new(
+        cluster: &Cluster,
+        endpoint: &Endpoint,
+        set_aside: Option<Override>,
+        drill: Option<DrillView>,
+        now: Moment,
+    ) -> Self {
         let (state, load) = (&endpoint.state, &endpoint.state.load);
         let availability = state.availability();
         // The estimate without decay is that of the last responses, which stays the same without new requests.
@@ -772,10 +786,11 @@ impl EndpointView {
             weight: endpoint.weight,
             priority: endpoint.priority,
             zone: endpoint.zone.as_deref().map(str::to_owned),
-            available: endpoint.is_usable(),
-            state: availability.state().name(),
+            available: cluster.is_reported_up(endpoint, now),
+            state: cluster.reported_state(endpoint, now).name(),
             grounds: GroundView::all(endpoint, now),
-            healthy: !availability.is_down_by(OpinionSource::Check),
+            healthy: !availability.is_down_by(OpinionSource::Check)
+                && !cluster.fails_leader_probe(endpoint, now),
             drained: availability.is_drained_by(OpinionSource::Admin),
             ejected: EjectedView::of(endpoint, now),
             in_flight: load.in_flight(),
@@ -801,6 +816,7 @@ fn members(context: &AdminContext, cluster: &Cluster) -> Vec<EndpointView> {
     endpoints
         .map(|endpoint| {
             EndpointView::new(
+                cluster,
                 endpoint,
                 context.kept.overrides.get(&cluster.name, &endpoint.label),
                 context.kept.drills.get(&cluster.name, &endpoint.label),

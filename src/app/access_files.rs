@@ -166,7 +166,7 @@ impl Supervisor {
         tracing::info!(generation, changes = &*changes[0], "reloaded");
         let problem = self.plan.recording().access_problems().remove(path);
         if let Some(problem) = &problem {
-            tracing::error!(file = %path.display(), "an access file is damaged: {problem}");
+            tracing::error!(reported = tracing::field::Empty, file = %path.display(), "an access file is damaged: {problem}");
         }
         // The file may have been read between two of its watch's readings, so a new watch has to compare it again.
         self.tasks.access_files.watches.stop(&path.to_owned());
@@ -192,7 +192,7 @@ impl Supervisor {
         let problem =
             AccessFileProblem::new(&path.to_string_lossy(), why, remedy, AccessFallback::KeepsContent);
         if !matches!(waited, Some(WaitingChange::Failed { problem: known, .. }) if *known == problem) {
-            tracing::error!(file = %path.display(), "an access file was not applied: {problem}");
+            tracing::error!(reported = tracing::field::Empty, file = %path.display(), "an access file was not applied: {problem}");
         }
         let retry_at = Instant::now() + RETRY;
         let waiting = &mut self.tasks.access_files.waiting;

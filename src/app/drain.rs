@@ -430,7 +430,10 @@ impl Supervisor {
     }
 
     fn not_replaced(&self, error: &NotReplaced) {
-        tracing::error!("not replaced, this process goes on: {error}");
+        tracing::error!(
+            reported = tracing::field::Empty,
+            "not replaced, this process goes on: {error}"
+        );
         self.report_replacement("refused", error.to_string());
     }
 

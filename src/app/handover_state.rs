@@ -70,7 +70,7 @@ impl Supervisor {
             let shown = path.clone();
             let written = tokio::task::spawn_blocking(move || epochs::replace(&path, &learned));
             if let Ok(Err(error)) = written.await {
-                tracing::warn!(path = %shown.display(), %error, "the learned state could not be saved");
+                tracing::error!(path = %shown.display(), %error, "the learned state could not be saved");
             }
         }
     }

@@ -171,6 +171,9 @@ impl LeaderKeeper {
             .chain(registries.trouble())
             .chain(databases.into_iter().flat_map(Databases::troubles));
         leadership.group.set_troubles(troubles.collect());
+        leadership
+            .group
+            .set_unreachable(databases.into_iter().flat_map(Databases::unreachable).collect());
     }
 
     /// Group settings of the current configuration.
@@ -292,7 +295,7 @@ impl LeaderKeeper {
                     tracing::error!(
                         cluster = &*self.cluster,
                         %error,
-                        "an epoch could not be made durable: after a restart an older leader may be believed"
+                        "an epoch could not be made durable in `runtime.state_file`, so after a restart the proxy may trust a former leader"
                     );
                     self.event("", "epoch not kept", "state_file", error.to_string());
                     self.keep(LATER, number, &leadership, work);

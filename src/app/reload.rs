@@ -118,6 +118,7 @@ impl Supervisor {
             self.tell_systemd(|| systemd::ready(&self.status_line()));
             if result == ReloadResult::Rejected {
                 tracing::error!(
+                    reported = tracing::field::Empty,
                     "reload refused, generation {generation} stays in force\n{}",
                     report.text
                 );
@@ -629,6 +630,7 @@ impl Supervisor {
                 .report(&format!("certificate/{owner}"), notice);
             for problem in problems {
                 tracing::error!(
+                    reported = tracing::field::Empty,
                     of = &**certificates.owner(),
                     "a certificate file was not reloaded, what it held before stays in force: {problem}"
                 );

@@ -397,9 +397,11 @@ impl Supervisor {
     pub(super) fn count_endpoints(&self, cluster: &Cluster) {
         let mut counts = [0; EndpointLabel::COUNT];
         for endpoint in &cluster.endpoints {
-            let label = EndpointLabel::from(endpoint.state.availability().state());
+            let label = EndpointLabel::from(cluster.reported_state(endpoint, self.clock.now()));
             counts[label.index()] += 1;
-            endpoint.metrics.set_up(endpoint.is_usable());
+            endpoint
+                .metrics
+                .set_up(cluster.is_reported_up(endpoint, self.clock.now()));
             let expected = endpoint.state.load.estimate(self.clock.now(), f32::INFINITY);
             let expected = Duration::from_secs_f32(expected.unwrap_or_default());
             endpoint.metrics.set_latency(expected);

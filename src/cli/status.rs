@@ -221,7 +221,11 @@ fn details(out: &mut String, overview: &Value) {
                 format!("{:<21}", one_line(address)),
                 format!("{:<9}", words(&endpoint["state"])),
                 text(&endpoint["labels"]["name"]),
-                text(&endpoint["role"]),
+                // A member that cannot be reached has the role `reserved`, which would only distract from its state.
+                match endpoint["available"] == false && endpoint["role"] == "reserved" {
+                    true => String::new(),
+                    false => text(&endpoint["role"]),
+                },
                 match endpoint["in_flight"].as_u64() {
                     // The rate counts only requests that have ended.
                     Some(open @ 1..) if endpoint["state"] == "draining" => {
@@ -232,6 +236,9 @@ fn details(out: &mut String, overview: &Value) {
             ];
             columns.retain(|column| !column.is_empty());
             _ = writeln!(out, "  {}", columns.join("   "));
+            if let Some(reason) = endpoint.get("less_traffic") {
+                _ = writeln!(out, "    gets less traffic because {}", text(reason));
+            }
             if let Some(failure) = endpoint.get("last_failure") {
                 let ago = span(between(&failure["time"], &overview["time"]));
                 _ = writeln!(out, "    last failure {ago} ago: {}", text(&failure["what"]));

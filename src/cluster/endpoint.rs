@@ -14,7 +14,7 @@ use bellwether_core::health::{Checks, HealthVerdict};
 use bellwether_core::heartbeat::Beats;
 use bellwether_core::idle::{self, IdleLimit};
 use bellwether_core::last_response::LastResponse;
-use bellwether_core::limit::Places;
+use bellwether_core::limit::{Places, Unseated};
 use bellwether_core::outlier::{self, EndpointStats};
 use bellwether_core::panic::may_stand_alone;
 use bellwether_core::recent::Recent;
@@ -100,6 +100,7 @@ pub struct EndpointState {
     pub last_failure: LastFailure,
     /// Places under the limit per endpoint; used only where there is one.
     pub(super) places: LazyLock<Box<Places>>,
+    pub(super) unseated: Unseated,
     /// State of the ejection; the arbiter has a copy.
     pub ejection: Arc<Ejection>,
     /// Latest times to the first byte, recorded where latency is compared.
@@ -213,6 +214,7 @@ impl EndpointState {
             last_response: LastResponse::new(),
             last_failure: LastFailure::default(),
             places: LazyLock::default(),
+            unseated: Unseated::default(),
             ejection: Arc::default(),
             recent: Recent::new(),
             checks: Mutex::default(),

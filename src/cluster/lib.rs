@@ -25,7 +25,9 @@ mod overload;
 pub mod pool;
 pub mod postgres;
 pub mod probe;
+mod rejections;
 mod released;
+mod reported;
 mod seat;
 mod settings;
 mod state;
@@ -154,6 +156,16 @@ impl Cluster {
             || self.settings.adaptive.is_some()
     }
 
+    /// True if requests from before a limit was added may still count towards it.
+    pub fn has_unseated(&self) -> bool {
+        (self.settings.max_in_flight.is_some() && self.state.unseated.may_exist())
+            || (self.settings.max_in_flight_per_endpoint.is_some()
+                && self
+                    .endpoints
+                    .iter()
+                    .any(|endpoint| endpoint.state.unseated.may_exist()))
+    }
+
     /// Present value of the adaptive limit, and whether it is enforced.
     pub fn adaptive_limit(&self) -> Option<(u32, Mode)> {
         let AdaptiveLimit { mode, range } = self.settings.adaptive?;
@@ -212,6 +224,7 @@ impl Cluster {
         let written = self.state.latest_limits.of_cluster(&self.settings);
         // An adaptive limit that only observes needs the count too.
         if written.is_none() && self.settings.adaptive.is_none() {
+            self.state.unseated.note();
             return Ok(None);
         }
         let adaptive = match (request_class, self.adaptive_limit()) {
@@ -220,7 +233,11 @@ impl Cluster {
         };
         let share = |limit: Option<u32>| limit.map_or(u32::MAX, |limit| priority.share(limit));
         let places = ClusterPlaces::new(&self.state, None);
-        let seat = ClusterSeat::take_within(places, request_class, share(written), share(adaptive));
+        let limit = self
+            .state
+            .unseated
+            .leave_of(share(written), &self.state.places, || self.metrics.in_flight());
+        let seat = ClusterSeat::take_within(places, request_class, limit, share(adaptive));
         seat.map(Some).ok_or(NoPick::AtLimit)
     }
 
@@ -295,7 +312,13 @@ impl Cluster {
     #[inline]
     fn endpoint_limit(&self, endpoint: &EndpointState, priority: Priority) -> Option<u32> {
         let requests = self.state.latest_limits.of_endpoint(&self.settings);
-        let requests = requests.map(|limit| priority.share(limit));
+        let requests = requests.map(|limit| {
+            endpoint
+                .unseated
+                .leave_of(priority.share(limit), &endpoint.places, || {
+                    endpoint.load.in_flight().into()
+                })
+        });
         match self.connection_capacity(endpoint) {
             Some(capacity) => Some(requests.map_or(capacity, |requests| requests.min(capacity))),
             None => requests,
@@ -313,6 +336,7 @@ impl Cluster {
     fn take_place(&self, index: usize, ask: &Ask<'_>) -> Option<Option<ClusterSeat>> {
         let endpoint = &self.endpoints[index].state;
         let Some(limit) = self.endpoint_limit(endpoint, ask.priority) else {
+            endpoint.unseated.note();
             return Some(None);
         };
         let places = ClusterPlaces::new(&self.state, Some(endpoint));
@@ -564,10 +588,6 @@ impl pick::Candidates for ClusterCandidates<'_> {
         let state = &self.cluster.endpoints[index].state;
         let is_only_ejected = state.availability().is_removed_only_by(OpinionSource::Ejection);
         is_only_ejected.then(|| state.ejection.try_trial(&settings.ejection, now))?
-    }
-
-    fn awaits_read(&self, index: usize, now: Moment) -> bool {
-        self.cluster.endpoints[index].state.ejection.awaits_read(now)
     }
 
     fn is_failing(&self, index: usize, now: Moment) -> bool {

@@ -293,11 +293,12 @@ impl Cluster {
             }
             outcome => outcome,
         };
-        self.conclude(
-            index,
-            probe.judge(&settings.ejection, outcome, cause, now, rng),
-            event_cx,
-        );
+        let mut terms = settings.ejection;
+        // A series of trials would rarely succeed where some rejections are normal.
+        if endpoint.rejections().is_some_and(|evidence| evidence.is_total()) {
+            terms.trials = terms.trials.min(1);
+        }
+        self.conclude(index, probe.judge(&terms, outcome, cause, now, rng), event_cx);
     }
 
     fn conclude(&self, index: usize, conclusion: Conclusion, event_cx: EventContext<'_>) {
@@ -452,7 +453,7 @@ impl Cluster {
             .collect()
     }
 
-    fn members(&self) -> Vec<JudgedEndpoint<'_>> {
+    pub(super) fn members(&self) -> Vec<JudgedEndpoint<'_>> {
         let member = |index: usize| {
             let endpoint = &self.endpoints[index];
             Some(JudgedEndpoint {
@@ -472,7 +473,7 @@ impl Cluster {
     }
 
     /// Position of an endpoint among those that are compared.
-    fn place(&self, index: usize) -> usize {
+    pub(super) fn place(&self, index: usize) -> usize {
         self.indices()
             .iter()
             .position(|known| *known == index)
@@ -480,6 +481,16 @@ impl Cluster {
     }
 
     fn announce(&self, index: usize, verdict: &OutlierVerdict, event_cx: EventContext<'_>) {
+        self.announce_as(index, verdict, &verdict.finding.to_string(), event_cx);
+    }
+
+    pub(super) fn announce_as(
+        &self,
+        index: usize,
+        verdict: &OutlierVerdict,
+        why: &str,
+        event_cx: EventContext<'_>,
+    ) {
         let finding = verdict.finding;
         let (result, to, more) = match verdict.ruling {
             EjectionDecision::Ejected(ejected) => {
@@ -500,7 +511,7 @@ impl Cluster {
         };
         self.metrics
             .ejected(event_cx.worker, Detector::from(&finding), result);
-        let evidence = format!("{finding}; {more}");
+        let evidence = format!("{why}; {more}");
         if result == EjectionResult::Enforced {
             self.show_ejection(index, finding.detector(), &evidence, event_cx);
             self.log(index, "ejected", &evidence, event_cx.now);

@@ -7,7 +7,7 @@ use bellwether_core::Moment;
 use bellwether_core::adaptive::Adaptive;
 use bellwether_core::breaker::BreakerPair;
 use bellwether_core::budget::{self, Budget};
-use bellwether_core::limit::Places;
+use bellwether_core::limit::{Places, Unseated};
 use bellwether_core::outlier::OutlierDetector;
 use bellwether_core::pages::QuickPages;
 use bellwether_core::panic::Panic;
@@ -22,6 +22,7 @@ use super::group::Group;
 #[derive(Debug, Default)]
 pub struct ClusterState {
     pub(super) places: LazyLock<Box<Places>>,
+    pub(super) unseated: Unseated,
     pub(super) gate: RequestQueue,
     pub(super) latest_limits: super::gate::LatestLimits,
     /// Keys by which the queue was last set up.

@@ -6,7 +6,9 @@ use bellwether_config::policy::Policy;
 use bellwether_core::written::{Key, WrittenKeys};
 
 pub(super) fn of_route(policy: &Policy) -> WrittenKeys {
-    let mut keys = WrittenKeys::NONE.with(Key::FailureStatus, policy.failure_when.status.is_written());
+    let mut keys = WrittenKeys::NONE
+        .with(Key::FailureStatus, policy.failure_when.status.is_written())
+        .with(Key::FailureGrpc, policy.failure_when.grpc_status.is_written());
     if let Some(retry) = &policy.retry.value {
         keys = keys.with(Key::Backoff, retry.backoff.base.is_written());
     }

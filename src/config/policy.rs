@@ -246,7 +246,7 @@ object! {
         window: Sp<Duration> = "10s" in (1, u32::MAX);
         /// rates are not calculated from fewer requests
         min_requests: Sp<u32> = "20" in (1, 1_000_000);
-        /// time until a request tests the service; 5s with an endpoint scope
+        /// time until a request tests the service; 5s with an endpoint scope. Unless it is set, the default breaker tests a short outage every 150 ms
         open_duration: Sp<Duration> = "1s" in (1, u32::MAX);
         /// if longer than `open_duration`, each further opening lasts twice as long, up to this; 60s with an endpoint scope without `open_duration`
         max_open_duration: Sp<Duration> = "1s" as "as `open_duration`" in (1, u32::MAX);

@@ -30,7 +30,7 @@ short for `retry: { num_retries: 2 }`. More examples are in [`config/`](../confi
 
 The output of `config show` behaves like its input. A key with the comment `default, unless changed` or `inherited, unless changed`
 only informs: it counts as not written, and follows edits of `defaults` and `policies`. The digits in the comment are a checksum of the
-value. Change the value or delete the comment, and the key is [written](resilience.md#written-rules). So is every key after a tool has dropped the comments.
+value. Change the value or delete the comment, and the key is [written](resilience.md#explicit-rules). So is every key after a tool has dropped the comments.
 A changed block is written with all the keys that it inherited. A key that is `inherited from policy NAME` is an error where that policy is not used.
 
 ## Format

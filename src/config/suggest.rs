@@ -64,6 +64,11 @@ pub fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
     let unknown = |code| Diagnostic::error(code, format!("unknown field `{name}` in {place}"));
     let has = |word: &str| table.rows.iter().any(|row| row.key == word);
 
+    if (table.name, name) == ("endpoint", "backup") {
+        return unknown("E0201")
+            .at(key.span, "a backup server is an endpoint with `priority: 1`")
+            .because(Cause::Unknown);
+    }
     let job = jobs::find(name, table.name);
     if let Some(job) = job.filter(|job| job.home == table.name) {
         return known_job(unknown("E0207"), key, job);
@@ -107,13 +112,17 @@ pub fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
     }
     if !children.is_empty() {
         let blocks = or_list(&children);
-        let moves = children
-            .iter()
-            .take(LISTED)
-            .map(|block| Suggestion::MoveUnder((*block).to_owned()));
-        let label = advice!("move it under {blocks}")
-            .with(moves)
-            .or_say(format!("it is a key of {blocks}"));
+        let homes = tables_with(name);
+        let label = match (&*children, homes.len()) {
+            ([block], ..=1) => advice!("move it under {blocks}")
+                .with([Suggestion::MoveUnder((*block).to_owned())])
+                .or_say(format!("it is a key of {blocks}")),
+            // The key means something else in each of its blocks, and the nearest of them need not be the intended one.
+            _ if table.name != "route" && homes.iter().any(|home| matches!(*home, "route" | "policy")) => {
+                format!("for requests, set it on the route; it has another meaning under {blocks}").into()
+            }
+            _ => format!("it is a key of {blocks}").into(),
+        };
         let misplaced =
             Diagnostic::error("E0209", format!("`{name}` does not belong in {place}")).at(key.span, label);
         return match (table.name, name) {

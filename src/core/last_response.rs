@@ -31,6 +31,8 @@ pub struct LastResponse {
     looked: AtomicU64,
     /// Time at which the endpoint last seemed to crash.
     crashed: AtomicU64,
+    /// Time at which a connection last broke under a request.
+    broken: AtomicU64,
 }
 
 /// Result of the latest try to connect.
@@ -56,6 +58,7 @@ impl LastResponse {
             unconnected_since: AtomicU64::new(0),
             looked: AtomicU64::new(0),
             crashed: AtomicU64::new(0),
+            broken: AtomicU64::new(0),
         }
     }
 
@@ -141,6 +144,14 @@ impl LastResponse {
                 true
             }
         }
+    }
+
+    /// Records that a connection has broken under a request. True if no other has in the last second.
+    #[must_use]
+    pub fn is_first_break(&self, now: Moment) -> bool {
+        let before = read(&self.broken);
+        write(&self.broken, now);
+        before.is_none_or(|before| now.since(before) >= Duration::from_secs(1))
     }
 
     /// Time of the last response that was no failure, up to [`GRAIN`] early; `None` if there was none.

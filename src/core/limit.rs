@@ -126,6 +126,43 @@ impl Places {
     }
 }
 
+/// Accounts for the exchanges that began before a reload added the limit, and so have no seat. Giving every exchange a seat would
+/// make all workers write to the same counters even where there is no limit.
+// Ordering: Relaxed; a lone value.
+#[derive(Debug, Default)]
+pub struct Unseated(std::sync::atomic::AtomicBool);
+
+impl Unseated {
+    /// Records that an exchange begins without a limit.
+    #[inline]
+    pub fn note(&self) {
+        if !self.may_exist() {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// True if such exchanges may still be running. Their end wakes no waiter.
+    #[inline]
+    pub fn may_exist(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// The part of `limit` that they leave for seats. `running` counts the exchanges with and without a seat.
+    #[inline]
+    pub fn leave_of(&self, limit: u32, places: &Places, running: impl FnOnce() -> u64) -> u32 {
+        if !self.may_exist() {
+            return limit;
+        }
+        let count = u32::try_from(running())
+            .unwrap_or(u32::MAX)
+            .saturating_sub(places.in_flight());
+        if count == 0 {
+            self.0.store(false, Ordering::Relaxed);
+        }
+        limit.saturating_sub(count)
+    }
+}
+
 /// Owner of places: a route, a cluster or an endpoint.
 pub trait PlaceOwner {
     /// Places under the limit of the owner.

@@ -120,6 +120,12 @@ impl QuickPages {
         self.slowest(page).is_some_and(|slowest| waited / 2 >= slowest)
     }
 
+    /// True if the very same request has been served before, with no ID or query that could make it behave differently.
+    #[must_use]
+    pub fn is_routine(&self, page: Page) -> bool {
+        page.is_plain() && self.slowest(page).is_some_and(|slowest| slowest < Duration::MAX)
+    }
+
     /// True if the page is known, and `waited` is no unusual time for it.
     #[must_use]
     pub fn is_slow(&self, page: Page, waited: Duration) -> bool {

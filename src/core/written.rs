@@ -39,6 +39,8 @@ pub enum Key {
     FailureStatus,
     /// `circuit_breaker.consecutive_failures` or `failure_rate`: short deadlines of clients count too.
     BreakerRule,
+    /// `failure_when.grpc_status`: no other code ejects an endpoint.
+    FailureGrpc,
 }
 
 /// Keys that are written for one route or cluster.

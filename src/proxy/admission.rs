@@ -132,13 +132,15 @@ impl Admission<'_> {
         present.filter(|present| may_follow && present.has_other_endpoints_than(self.cluster))
     }
 
-    /// Wakes the queue for each change of the endpoints, because no place is released then.
+    /// Wakes the queue when the endpoints change or a request without a seat may have ended, because no place is released then.
     async fn announce_new_endpoints(&self) -> std::convert::Infallible {
         let (wheel, mut known) = (&self.worker.tools.wheel, None);
         loop {
             wheel.sleep_until(wheel.now().plus(LOOK_AGAIN)).await;
             let later = self.later();
-            if later.as_ref().map(Arc::as_ptr) != known.as_ref().map(Arc::as_ptr) {
+            if later.as_ref().map(Arc::as_ptr) != known.as_ref().map(Arc::as_ptr)
+                || self.cluster.has_unseated()
+            {
                 self.cluster.state.gate().freed();
             }
             known = later;

@@ -8,7 +8,7 @@ use bellwether_core::breaker::{self, Breaker, BreakerPair};
 use bellwether_core::buckets::Buckets;
 use bellwether_core::budget::{self, Budget};
 use bellwether_core::hedge::{self, Hedge};
-use bellwether_core::limit::{PlaceOwner, Places, RequestClass, Seat};
+use bellwether_core::limit::{PlaceOwner, Places, RequestClass, Seat, Unseated};
 use bellwether_core::retry::{PerTry, RetryOn, RetryPolicy};
 use bellwether_core::shed::Priority;
 use bellwether_core::status::RecentHarm;
@@ -285,6 +285,7 @@ pub enum RetryMethods {
 #[derive(Debug, Default)]
 pub struct RouteState {
     places: LazyLock<Box<Places>>,
+    unseated: Unseated,
     /// Circuit breakers of the route.
     pub breakers: BreakerPair,
     /// Budget for refusing requests because their deadline has expired.
@@ -474,9 +475,16 @@ impl Route {
     /// is no limit.
     pub fn seat(&self, request_class: RequestClass, priority: Priority) -> Option<Option<RouteSeat>> {
         let Some(limit) = self.max_in_flight else {
+            self.state.unseated.note();
             return Some(None);
         };
-        Seat::take(Arc::clone(&self.state), request_class, priority.share(limit)).map(Some)
+        // The metrics already count the request that is asking.
+        let others = || self.metrics.in_flight().saturating_sub(1);
+        let limit = self
+            .state
+            .unseated
+            .leave_of(priority.share(limit), &self.state.places, others);
+        Seat::take(Arc::clone(&self.state), request_class, limit).map(Some)
     }
 
     /// Edits of the requests of a share, by its index; those of the route for none.

@@ -374,7 +374,7 @@ fn write_out(mut sink: Sink, queue: &Receiver<LogMessage>, shared: &std::sync::W
             let lost = shared.metrics.lost_log_lines().access;
             let lines = lost - std::mem::replace(&mut reported, lost);
             if lines > 0 {
-                tracing::error!(lines, output = ?sink.output, "lines of the access log were lost");
+                tracing::error!(reported = tracing::field::Empty, lines, output = ?sink.output, "lines of the access log were lost");
             }
         }
         let Ok(message) = waiting.or_else(|_empty| queue.recv()) else {
@@ -407,7 +407,7 @@ fn write_out(mut sink: Sink, queue: &Receiver<LogMessage>, shared: &std::sync::W
             Err(problem) => {
                 if !failing {
                     // One message per outage and not per buffer; the counter has the number of lines.
-                    tracing::error!(output = ?sink.output, %problem, "cannot write the access log");
+                    tracing::error!(reported = tracing::field::Empty, output = ?sink.output, %problem, "cannot write the access log");
                 }
                 failing = true;
                 if let Some(shared) = &shared {

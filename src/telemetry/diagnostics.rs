@@ -15,6 +15,8 @@ use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Layer, Registry, fmt, reload};
 
+use super::recurring::ErrorWatch;
+pub use super::recurring::recurring_errors;
 use super::stderr::{MessageMask, StderrQueue};
 
 /// Queue for standard error, once the log is installed.
@@ -207,7 +209,7 @@ where
             .boxed(),
     };
     (
-        Registry::default().with(filter).with(lines),
+        Registry::default().with(filter).with(lines).with(ErrorWatch),
         LogControl { handle },
     )
 }

@@ -19,7 +19,7 @@ impl EventDetails {
             EventKind::Problem => return one_line(evidence),
             EventKind::Breaker => return one_line(&self.of_breaker()),
             EventKind::Ejection if to == "correlated_failure" => {
-                Some(format!("No endpoint of {subject} is ejected"))
+                Some(format!("Many endpoints of {subject} have begun to fail"))
             }
             EventKind::Ejection | EventKind::Health => self.of_endpoint(),
             EventKind::Leader => self.of_leader(),

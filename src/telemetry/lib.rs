@@ -26,6 +26,7 @@ mod postgres;
 mod problems;
 mod process;
 mod recorder;
+mod recurring;
 mod sampling;
 mod scrape;
 mod spans;

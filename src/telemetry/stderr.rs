@@ -113,6 +113,7 @@ impl StderrQueue {
                 reported = backlog.lost_lines;
                 drop(backlog);
                 tracing::error!(
+                    reported = tracing::field::Empty,
                     lines,
                     "lines of this log were lost: standard error did not take them"
                 );

@@ -85,7 +85,15 @@ fn advice_followed_to_the_letter_mends_95_percent_of_the_cases() {
         }
     }
     let all: usize = endings.values().map(Vec::len).sum();
-    let left = endings.remove(&Ending::NotMended).unwrap_or_default();
+    let mut left = endings.remove(&Ending::NotMended).unwrap_or_default();
+    // Any change to these would have to guess what the author meant, so none may be offered.
+    let ambiguous = left
+        .extract_if(.., |name| {
+            name == "G03-belongs-elsewhere" || name == "G32-far-from-everything"
+        })
+        .count();
+    assert_eq!(ambiguous, 2);
+    let all = all - ambiguous;
     let counts: Vec<_> = endings
         .iter()
         .map(|(ending, cases)| (ending, cases.len()))
@@ -208,6 +216,24 @@ fn no_change_drops_a_restriction_and_no_fix_invents_a_number() {
         let (output, _) = advised(&route(written));
         assert!(output.contains("error") && !output.contains("= fix"), "{output}");
     }
+}
+
+#[test]
+fn no_change_gives_a_key_another_meaning_or_drops_it() {
+    let file = |cluster| route("name: a").replace("[127.0.0.1:9001]", cluster);
+    for cluster in [
+        "[a.example:1], timeout: 2s",
+        "[a.example:1], host: b.example",
+        "[{ address: a.example:1, disabled: true }]",
+        "[{ address: a.example:1, backup: false }]",
+    ] {
+        let (output, after) = advised(&file(cluster));
+        assert!(output.contains("error") && after == file(cluster), "{output}");
+    }
+    assert_eq!(
+        advised(&file("[a.example:1, { address: b.example:1, backup: true }]")).1,
+        file("[a.example:1, { address: b.example:1, priority: 1 }]")
+    );
 }
 
 #[test]

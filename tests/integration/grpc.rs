@@ -283,7 +283,7 @@ fn unavailable(messages: Option<usize>) -> H2Upstream {
 }
 
 /// Asks once and tells the status of the call and how many messages came.
-async fn status_of_call(proxy: &Proxy) -> (String, usize) {
+pub(crate) async fn status_of_call(proxy: &Proxy) -> (String, usize) {
     let mut client = H2::connect(proxy.streams()).await;
     let request = HttpRequest::post(format!("http://{}/test.Echo/One", proxy.web()))
         .header("content-type", "application/grpc")
@@ -347,7 +347,7 @@ async fn scenario_31_a_call_that_ends_without_a_message_is_tried_again_wherever_
 }
 
 /// A server that ends calls with these trailers, after a head.
-fn ends_with(trailers: &'static [(&'static str, &'static str)]) -> H2Upstream {
+pub(crate) fn ends_with(trailers: &'static [(&'static str, &'static str)]) -> H2Upstream {
     H2Upstream::each(move |_, mut respond| async move {
         let head = http::Response::builder().header("content-type", "application/grpc");
         let head = head.body(()).expect("a head");

@@ -144,7 +144,7 @@ async fn a_service_that_is_down_is_asked_now_and_then_and_served_at_once_when_it
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let (sent, seconds) = (upstream.requests() - before, began.elapsed().as_secs_f64());
-    let most = 2.0 * (seconds / 0.8 + 1.0);
+    let most = seconds / 0.15 + seconds / 0.8 + 2.0;
     assert!(sent >= 2 && sent as f64 <= most, "{sent} in {seconds} s");
 
     mood.is(WELL);

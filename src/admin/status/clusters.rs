@@ -258,8 +258,14 @@ fn trouble(
             OpinionSource::Ejection | OpinionSource::Breaker => is_old && now.since(ground.since) >= RECENT,
             _ => ground.opinion == Opinion::Draining,
         };
+        let rejections = endpoint
+            .rejections()
+            .filter(|_| source == OpinionSource::Ejection && is_old);
         (
-            in_words(source, &ground, failure),
+            rejections.map_or_else(
+                || in_words(source, &ground, failure),
+                |evidence| evidence.to_string(),
+            ),
             Some(ground.since),
             is_unconfirmed,
         )

@@ -14,5 +14,6 @@ mod notices;
 pub(super) mod overview;
 mod protections;
 mod routes;
+mod shares;
 mod sources;
 pub(super) mod stream;

@@ -72,6 +72,7 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     findings.extend(routes::untrusted_proxies(&snapshot, now));
     findings.extend(notices::of_http2(&snapshot, now));
     findings.extend(notices::of_capture());
+    findings.extend(notices::of_log(&snapshot));
     findings.extend(notices::of_access_files(context));
     findings.extend(harm::findings(&snapshot, now));
     for service in snapshot.overloaded(now) {

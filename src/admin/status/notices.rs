@@ -70,6 +70,15 @@ pub(super) fn of_access_files(context: &AdminContext) -> Vec<Finding> {
     problems.iter().map(AccessFileProblem::finding).collect()
 }
 
+pub(super) fn of_log(snapshot: &Snapshot) -> Option<Finding> {
+    let errors = bellwether_telemetry::diagnostics::recurring_errors();
+    let masked: Vec<String> = errors
+        .iter()
+        .map(|text| snapshot.mask.text(text).into_owned())
+        .collect();
+    bellwether_core::status::recurring_errors(&masked)
+}
+
 fn of_process(
     context: &AdminContext,
     snapshot: &Snapshot,

@@ -13,6 +13,7 @@ use bellwether_core::status::{Impact, OpenProblem, headline_beside};
 use serde_json::{Map, Value, json};
 
 use super::board::BoardState;
+use super::shares::Shares;
 use crate::context::AdminContext;
 use crate::leaders::{self, GroupView};
 use crate::problem::Problem;
@@ -270,20 +271,31 @@ let shown = json!({ "kind": kind, "subject": subject, "does": protection.does(),
             |endpoint| {
                 (
                     leader == Some(&endpoint.label),
-                    !endpoint.is_usable(),
+                    !cluster.is_reported_up(endpoint, now),
                     endpoint.metrics.recent.counts().failed,
                 )
             },
         );
+        let shares = Shares::of(cluster, now);
         json!({
             "size": cluster.endpoints.len(),
-            "available": cluster.endpoints.iter().filter(|endpoint| endpoint.is_usable()).count(),
+            "available": cluster.endpoints.iter().filter(|endpoint| cluster.is_reported_up(endpoint, now)).count(),
             "leader": group.as_ref().map(|group| json!({ "phase": group.phase, "endpoint": leader, "waiting": group.hold.waiting })),
-            "endpoints": map(endpoints.iter().map(|endpoint| (&endpoint.label, self.endpoint(endpoint, group.as_ref())))),
+            "endpoints": map(endpoints.iter().map(|endpoint| (&endpoint.label, self.endpoint(cluster, endpoint, group.as_ref(), &shares)))),
         })
     }
 
-    fn endpoint(&self, endpoint: &Endpoint, group: Option<&GroupView>) -> Value {
+    fn endpoint(
+        &self,
+        cluster: &Cluster,
+        endpoint: &Endpoint,
+        group: Option<&GroupView>,
+        shares: &Shares<'_>,
+    ) -> Value {
+        let now = self.context.clock.now();
+        let of_probe = cluster
+            .fails_leader_probe(endpoint, now)
+            .then_some("is failing the leader probe");
         let trouble = self.state.troubles.get(&endpoint.state.id);
         let member = group.and_then(|group| {
             group
@@ -294,11 +306,12 @@ let shown = json!({ "kind": kind, "subject": subject, "does": protection.does(),
         let failure = endpoint.state.last_failure.describe();
         json!({
             "labels": endpoint.labels,
-            "available": endpoint.is_usable(),
-            "state": endpoint.state.availability().state().name(),
-            "trouble": trouble.map(|trouble| &trouble.what),
+            "available": cluster.is_reported_up(endpoint, now),
+            "state": cluster.reported_state(endpoint, now).name(),
+            "trouble": trouble.map(|trouble| &*trouble.what).or(of_probe),
+            "less_traffic": shares.reason(endpoint),
             "since": trouble.and_then(|trouble| trouble.out_since).map(|since| self.state.date(since)),
-            "kept": trouble.is_some_and(|trouble| trouble.out_since.is_none()),
+            "kept": of_probe.is_none() && trouble.is_some_and(|trouble| trouble.out_since.is_none()),
             "last_failure": failure.map(|failure| json!({ "what": failure.what, "time": self.state.date(failure.at) })),
             "in_flight": endpoint.state.load.in_flight(),
             "role": member.map(|member| &member.role),

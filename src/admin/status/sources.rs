@@ -2,7 +2,7 @@
 
 use bellwether_core::Moment;
 use bellwether_core::group::ConsistencyLevel;
-use bellwether_core::status::{Finding, mark_stalled};
+use bellwether_core::status::{Finding, mark_members, mark_stalled};
 use bellwether_snapshot::Snapshot;
 
 /// Adds them to the other problems.
@@ -51,7 +51,10 @@ pub(super) fn beside(mut found: Vec<Finding>, snapshot: &Snapshot, now: Moment) 
             .iter()
             .flat_map(|leadership| leadership.group.troubles())
         {
-            found.push(trouble.finding(&cluster.name, &found));
+            trouble.add_to(&mut found, &cluster.name);
+        }
+        if cluster.leadership.is_some() {
+            mark_members(&mut found, &cluster.name);
         }
     }
     found

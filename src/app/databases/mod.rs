@@ -7,6 +7,7 @@
 mod applications;
 mod past;
 mod publish;
+mod remedy;
 mod report;
 mod results;
 mod server;
@@ -23,6 +24,7 @@ use bellwether_core::{Moment, Prng};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
+use self::remedy::Succession;
 use self::server::{LEAST_GAP, Server};
 use crate::leaders::{self, LeaderKeeper};
 use bellwether_cluster::Cluster;
@@ -178,9 +180,25 @@ impl Databases {
         let view = Arc::clone(&self.leadership.group.snapshot().view);
         let has_leader = view.incumbent.is_some() && view.phase != GroupPhase::Conflict;
         self.servers.values().filter_map(move |server| {
-            let has_successor = has_leader && !self.is_incumbent(server);
-            server.trouble(self.settings.engine, has_successor, self.absent_rival(server))
+            let succession = if has_leader && !self.is_incumbent(server) {
+                Succession::Settled
+            } else if self.settings.has_patroni || self.leadership.settings.registry {
+                Succession::Managed
+            } else if self.servers.len() > 1 {
+                Succession::Manual
+            } else {
+                Succession::Impossible
+            };
+            server.trouble(self.settings.engine, succession, self.absent_rival(server))
         })
+    }
+
+    /// IDs of the endpoints whose database is down or silent.
+    pub(super) fn unreachable(&self) -> impl Iterator<Item = u64> {
+        self.servers
+            .values()
+            .filter(|server| server.is_gone())
+            .flat_map(|server| server.endpoints.iter().copied())
     }
 
     /// An endpoint of the database that a registry names by its address.

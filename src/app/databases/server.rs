@@ -7,7 +7,8 @@ use bellwether_core::Moment;
 use bellwether_core::group::observation::{Member, Observation, ObservationSource, Role};
 use bellwether_core::status::SourceTrouble;
 
-use super::past::{Past, Term};
+use super::past::Past;
+use super::remedy::Succession;
 use super::report::Report;
 use super::topology::{Link, remedy_for_detached};
 use crate::leaders::not_understood;
@@ -311,11 +312,10 @@ impl Server {
         }
     }
 
-    /// `has_successor` is true if another member is the present or last leader.
     pub(super) fn trouble(
         &self,
         engine: Engine,
-        has_successor: bool,
+        succession: Succession,
         absent_rival: Option<&Self>,
     ) -> Option<SourceTrouble> {
         let name = || self.location.to_string();
@@ -324,17 +324,12 @@ impl Server {
                 Some(report) => report.is_primary && self.is_gone(),
                 None => failure.what.starts_with("is down"),
             };
-            let remedy = match (may_have_led && has_successor, self.past.term) {
-                (true, Term::Replaced) => {
-                    "Another server has replaced this primary. Keep it stopped until you have rebuilt it as a replica, \
-                     because it would otherwise accept writes too."
-                }
-                (true, _) => {
-                    "Another server is the primary, so start this one only as a replica. If it was a primary before, first \
-                     check whether it has writes that the other lacks."
-                }
-                (false, _) => failure.remedy,
-            };
+            // A primary that is only silent may still be taking writes, and may just be misconfigured here.
+            let is_known = failure.kind == FailureKind::Down || matches!(succession, Succession::Settled);
+            let remedy = succession
+                .remedy(self.past.term, engine)
+                .filter(|_| may_have_led && is_known)
+                .unwrap_or(failure.remedy);
             return Some(SourceTrouble::new(&name(), &failure.what, remedy));
         }
         let trouble = |what: &str, remedy| Some(SourceTrouble::new(&name(), what, remedy));
@@ -369,7 +364,7 @@ impl Server {
                 &format!(
                     "is behind a replica: {other} has data that this server lacks, so this server may be a former primary"
                 ),
-                "Start the current primary, or promote that replica. To give up the replica's newer \
+                "Stop this server. Then start the current primary, or promote that replica. To give up the replica's newer \
                  data instead, run `bellwether leader CLUSTER accept-epoch`.",
             ),
             _ if matches!(self.link, Link::Detached | Link::Ahead) => {

@@ -138,7 +138,7 @@ pub(super) const fn remedy_for_detached(engine: Engine) -> &'static str {
         }
         Engine::Mysql => {
             "Check this replica's source and threads with `SHOW REPLICA STATUS`. It gets no traffic \
-             until it follows the primary. Only if you want it to replace the primary, run `STOP \
+             until it follows the primary. To promote it instead, make sure that the primary is stopped, and run `STOP \
              REPLICA; RESET REPLICA ALL; SET GLOBAL read_only = 0`."
         }
         _ => {

@@ -57,6 +57,8 @@ pub struct Group {
     is_behind_accepted: AtomicBool,
     copies: Mutex<Copies>,
     troubles: Mutex<Vec<SourceTrouble>>,
+    /// IDs of the endpoints whose database is down or silent.
+    unreachable: Mutex<Vec<u64>>,
     /// For `leader.dns`; none for those of the system.
     pub(super) name_servers: Mutex<Option<Vec<std::net::SocketAddr>>>,
 }
@@ -100,6 +102,7 @@ impl Group {
             is_behind_accepted: AtomicBool::new(false),
             copies: Mutex::default(),
             troubles: Mutex::default(),
+            unreachable: Mutex::default(),
         }
     }
 
@@ -227,6 +230,15 @@ impl Group {
     /// Replaces the [`troubles`](Self::troubles).
     pub fn set_troubles(&self, troubles: Vec<SourceTrouble>) {
         *self.troubles.lock() = troubles;
+    }
+
+    /// Replaces the IDs of the endpoints whose database is down or silent.
+    pub fn set_unreachable(&self, ids: Vec<u64>) {
+        *self.unreachable.lock() = ids;
+    }
+
+    pub(crate) fn is_unreachable(&self, id: u64) -> bool {
+        self.unreachable.lock().contains(&id)
     }
 
     /// Notes that the endpoints with these IDs share one copy of the data.

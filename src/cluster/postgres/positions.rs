@@ -67,6 +67,8 @@ struct State {
     /// A position for which a read has waited in vain.
     missed: Option<u64>,
     is_failing: bool,
+    /// The server has since got another role or history, and with it another connection.
+    is_superseded: bool,
 }
 
 impl Questions {
@@ -102,6 +104,10 @@ impl PositionSource {
             let mut all = cluster.state.postgres.positions.0.lock();
             all.retain(|_, other| other.strong_count() > 0);
             let questions = all.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
+                let earlier = all.iter().filter(|(other, _)| other.0 == key.0);
+                earlier
+                    .filter_map(|(_, other)| other.upgrade())
+                    .for_each(|other| other.state.lock().is_superseded = true);
                 Arc::new(Questions {
                     is_primary,
                     ..Questions::default()
@@ -144,6 +150,7 @@ impl PositionSource {
             timer = Some(WHEEL.with_borrow(|wheel| wheel.as_ref().map(Wheel::timer))?);
             let (cluster, index) = &*self.server.borrow();
             state.server = Some((cluster.upgrade()?, *index));
+            state.is_superseded = false;
         }
         drop(state);
         if let Some(timer) = timer {
@@ -212,7 +219,8 @@ impl Asker {
             let idle = wheel.recent().since(used);
             // As the primary it gets a connection of its own.
             let is_promoted = || !questions.is_primary && cluster.primary(wheel.recent()) == Some(index);
-            let is_over = !is_wanted && (idle >= IDLE || is_promoted());
+            let is_over =
+                !is_wanted && (idle >= IDLE || is_promoted() || questions.state.lock().is_superseded);
             if let Some(connection) = connection.take_if(|_| cluster.is_shutting_down(index) || is_over) {
                 connection.close().await;
                 continue;

@@ -27,6 +27,8 @@ pub(super) fn job(place: &TreePlace<'_>) -> Option<TextEdit> {
     let text = place.node.text().map(|text| text.trim_end_matches(';'));
     let entry = match job.value {
         JobValue::NotBuilt(_) | JobValue::Layout => return None,
+        // In a cluster, a host or a path describes the service. As a condition it would take requests away from a route.
+        _ if job.example.starts_with("match:") && block.table()?.name == "cluster" => return None,
         JobValue::Forward => return forward(place),
         _ if job.example.starts_with("files:")
             && ["root", "alias"].iter().any(|key| block.node.get(key).is_some()) =>

@@ -98,6 +98,13 @@ fn corrections(
         "E0106" if place.outwards().count() == 2 => {
             vec![place.swap(&format!("{}: {}", flow::scalar(place.name()), value()))]
         }
+        "E0201"
+            if place.name() == "backup"
+                && place.node.text() == Some("true")
+                && place.inside("endpoint").is_some() =>
+        {
+            vec![place.swap("priority: 1")]
+        }
         "E0203" => reshaped(place),
         _ if problem.cause == Some(Cause::Needless) => vec![translated(place.remove())],
         "E0209" => vec![directives::pair_of_keys(place)],
@@ -168,7 +175,8 @@ fn choices(
         "E0306" | "E0314" if is_key && place.name().contains(' ') => {
             vec![rename(&place.name().replace(' ', "-"))]
         }
-        _ if problem.cause == Some(Cause::Unknown) => vec![place.discard()],
+        // The author meant something by an unknown key, and the file would do something else without it.
+        _ if problem.cause == Some(Cause::Unknown) => Vec::new(),
         "E0207" if is_said_twice(problem, place) => vec![place.discard()],
         // Without a second source of keys, or a setting for fetching them, no further token is accepted.
         "E0205" | "E0209"

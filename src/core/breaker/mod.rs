@@ -11,7 +11,7 @@
 //!
 //! By default only an outage opens the breaker: nothing but failures for two seconds. Partial failures are no case for a
 //! breaker, which would turn them into total ones, unless a rate is configured. As a test costs nothing during
-//! an outage, a probe is sent each second, the first good response closes the breaker, and now and then a call passes
+//! an outage, a probe is sent at least each second, the first good response closes the breaker, and now and then a call passes
 //! that is unlike all that failed ([`alike`]): perhaps only one page is broken.
 //!
 //! Every request meets the closed breaker, so admitting is one load and recording a success a few additions. Everything
@@ -62,6 +62,9 @@ use crate::window::{Window, WindowCounts};
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// Longest half-open period without a verdict.
 const HALF_OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time between the probes of a short outage, and the number of probes over which a longer one spreads its duration so far.
+const SOONEST_PROBE: Duration = Duration::from_millis(150);
+const PROBES_PER_OUTAGE: u32 = 50;
 /// Share of calls that pass at the start of the ramp.
 const RAMP_START: f64 = 0.1;
 
@@ -411,6 +414,20 @@ impl Breaker {
             return None;
         }
         self.sign_of_life(now)
+    }
+
+    /// Ends the open period of a young outage early, so that the breaker adds little to the outage's duration. It must not be called if the
+    /// open period is configured.
+    pub fn hasten(&self, settings: &BreakerSettings, now: Moment) -> Option<Transition> {
+        let waited = || now.since(self.entered());
+        if !settings.is_for_outages() || settings.max_open > settings.open || waited() < SOONEST_PROBE {
+            return None;
+        }
+        self.locked(|inner| {
+            let is_due = self.state() == BreakerState::Open
+                && waited() >= SOONEST_PROBE.max(now.since(inner.shut) / PROBES_PER_OUTAGE);
+            is_due.then(|| self.half_open(inner, BreakerCause::OpenOver, now))
+        })
     }
 
     /// State and counts at `now`.

@@ -1121,3 +1121,31 @@ fn too_few_probes_are_judged_by_their_rate_in_the_end() {
         assert_eq!(world.breaker.state(), state);
     }
 }
+
+#[test]
+fn only_a_young_outage_with_default_rules_is_probed_early() {
+    let gaps = |settings: BreakerSettings| {
+        let breaker = Breaker::new(settings.window);
+        let open = |now| {
+            breaker.locked(|inner| breaker.reopen(inner, &settings, BreakerCause::Outage, None, at(now)))
+        };
+        let (mut gaps, mut opened) = (Vec::new(), 0);
+        open(0);
+        for now in (0..40_000).step_by(10) {
+            if breaker.hasten(&settings, at(now)).is_some() {
+                gaps.push((now, now - std::mem::replace(&mut opened, now)));
+                open(now);
+            }
+        }
+        gaps
+    };
+    let usual = gaps(BreakerSettings::default());
+    assert!(
+        usual
+            .iter()
+            .all(|(now, gap)| *now > 10_000 || (150..=200).contains(gap)),
+        "{usual:?}"
+    );
+    assert!(usual.last().is_some_and(|(_, gap)| *gap > 700));
+    assert_eq!(gaps(rates()), []);
+}

@@ -463,7 +463,7 @@ impl Ejection {
         };
         let (count, first) = history.trials;
         if count >= settings.trials
-            || now.since(first) >= TRIALS_FOR * (1 + history.relapses.min(2))
+            || now.since(first) >= TRIALS_FOR
             || (history.is_for_silence && history.relapses == 0)
         {
             self.put_in(history, now);
@@ -762,7 +762,7 @@ const MAX_RELAPSES: u32 = 7;
 const PUT_OFF: Duration = Duration::from_secs(1);
 /// Longest time between two trials, whatever the endpoint asks for.
 const LONGEST_TRIAL_PAUSE: Duration = Duration::from_secs(4);
-/// Time of nothing but successful trials that is enough where requests are rare; up to three times that after relapses.
+/// Time of nothing but successful trials that is enough where requests are rare.
 const TRIALS_FOR: Duration = Duration::from_secs(2);
 /// Time for which tests are short after one has lost its client. Short tests cannot show that a slow endpoint works.
 const HURRIED_FOR: Duration = Duration::from_secs(30);

@@ -22,9 +22,9 @@ struct ComparedGroup {
     window: Sum,
     /// For each number of last attempts, how many of them failed on all members together.
     last: [u32; STRETCHES],
-    /// Number of members with enough requests for [`super::Relative`]; `enough` has their attempts in the window.
+    /// Number of members with enough requests for [`super::Relative`].
     hosts: usize,
-    enough: Sum,
+
     /// 90th percentiles of the members' response times, sorted.
     p90: Vec<Duration>,
 }
@@ -123,7 +123,7 @@ impl ComparedGroup {
             window: Sum::default(),
             last: [0; STRETCHES],
             hosts: 0,
-            enough: Sum::default(),
+
             p90: Vec::new(),
         };
         for own in members {
@@ -147,7 +147,6 @@ impl ComparedGroup {
             .is_some_and(|test| own.window.total >= test.min_requests)
         {
             self.hosts += 1;
-            self.enough.add(own.standard);
         }
         self.p90
             .extend(own.view.as_ref().and_then(|view| view.quantile(LATENCY_QUANTILE)));
@@ -305,8 +304,7 @@ impl<'a> Comparison<'a> {
         {
             return None;
         }
-        failure_rate(settings, pool, own)
-            .or_else(|| relative(settings, pool, own))
+        in_window(settings, pool, own)
             .or_else(|| stats.surge(settings, now, |attempts| pool.others(own, attempts)))
     }
 
@@ -456,35 +454,30 @@ impl<'a> Comparison<'a> {
     }
 }
 
-fn failure_rate(settings: &OutlierSettings, pool: &ComparedGroup, own: &Own) -> Option<OutlierEvidence> {
-    let threshold = settings.failure_rate?;
+/// The test of [`surge`](super::EndpointStats::surge) over the whole window, which finds smaller differences than a few attempts can.
+fn in_window(settings: &OutlierSettings, pool: &ComparedGroup, own: &Own) -> Option<OutlierEvidence> {
+    let (WindowCounts { failed, total, .. }, rate) = (own.window, own.window.failure_rate());
     let others = pool.window.without(own.standard).share();
-    let WindowCounts { failed, total, .. } = own.window;
-    let qualifies = total >= settings.min_requests
-        && own.window.failure_rate() >= threshold
-        && statistics::surprise(failed, total, others) >= -settings.improbable.ln();
-    qualifies.then_some(OutlierEvidence::FailureRate {
-        failed,
-        total,
-        others,
-    })
-}
-
-fn relative(settings: &OutlierSettings, pool: &ComparedGroup, own: &Own) -> Option<OutlierEvidence> {
-    let test = settings.relative?;
-    let WindowCounts { failed, total, .. } = own.window;
-    if total < test.min_requests || failed < MIN_FAILURES || pool.hosts < test.min_hosts {
+    if statistics::surprise(failed, total, others) < -settings.improbable.ln() {
         return None;
     }
-    // The pool includes this member, because it has enough requests.
-    let others = pool.enough.without(own.standard).share();
-    let qualifies = own.window.failure_rate() - others >= test.min_gap
-        && statistics::at_least(failed, total, others) <= settings.improbable;
-    qualifies.then_some(OutlierEvidence::Relative {
-        failed,
-        total,
-        others,
-    })
+    if total >= settings.min_requests && settings.failure_rate.is_some_and(|least| rate >= least) {
+        return Some(OutlierEvidence::FailureRate {
+            failed,
+            total,
+            others,
+        });
+    }
+    let least = settings.relative?;
+    (failed >= MIN_FAILURES
+        && total >= least.min_requests
+        && pool.hosts >= least.min_hosts
+        && rate - others >= least.min_gap)
+        .then_some(OutlierEvidence::Relative {
+            failed,
+            total,
+            others,
+        })
 }
 
 /// An endpoint is slow if its p90 is far above that of the others *and* more of its responses exceed their bound than

@@ -217,7 +217,7 @@ impl OutlierEvidence {
     }
 
     /// True if the finding compares shares or times, so that the endpoint still works in part. It is then subject to the
-    /// cap, and does not count when many endpoints fail together.
+    /// cap.
     pub(super) const fn is_statistical(&self) -> bool {
         match self {
             Self::Connections { .. }

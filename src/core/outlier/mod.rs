@@ -18,6 +18,9 @@
 //! *What may be the nature of a request* ([`Trouble`]: an overdue response, a 429) counts if the endpoint serves no other
 //! request meanwhile, or has far more of it than its siblings.
 //!
+//! *What is usually the right response* ([`Rejection`]: a 404, a stream without content) counts if the siblings serve the same
+//! operations meanwhile.
+//!
 //! *Where a key decides which endpoint gets a request*, siblings see other pages and other callers and are no standard
 //! ([`Standard::Retries`]): there only connections count, failures in a row whose retries on other endpoints
 //! succeeded, and trouble with several keys while no request is served.
@@ -28,8 +31,6 @@
 //! Invariants of the automatic rules:
 //! * the last available endpoint is never ejected, and one that works in part only while fewer than [`Cap::size`] are out;
 //! * the worst go first, so the cap is spent on them;
-//! * when many endpoints have too large a share of failures at once, none is ejected for it: then the cluster is broken,
-//!   or this proxy;
 //! * an unwell proxy ([`crate::self_health`]) ejects no endpoint, then or later;
 //! * ignored outcomes count nowhere.
 //!
@@ -44,6 +45,7 @@
 mod compare;
 mod evidence;
 mod outlier_detector;
+mod rejections;
 mod statistics;
 mod stats;
 mod streak;
@@ -61,6 +63,7 @@ pub use evidence::{OutlierEvidence, Trouble};
 pub use outlier_detector::{
     Cap, Correlated, EjectionDecision, JudgedEndpoint, OutlierDetector, OutlierVerdict, SweepReport, Withheld,
 };
+pub use rejections::{Rejection, RejectionEvidence, RequestPattern, ResponseSample};
 pub use stats::EndpointStats;
 
 /// Conditions for an outlier, and the terms of its ejection.

@@ -3,7 +3,7 @@
 use std::sync::PoisonError;
 use std::time::Duration;
 
-use super::{EndpointStats, OutlierEvidence, OutlierSettings, Standard, compare};
+use super::{EndpointStats, OutlierEvidence, OutlierSettings, RejectionEvidence, Standard, compare};
 use crate::ejection::{Ejected, Ejection};
 use crate::mode::Mode;
 use crate::moment::Moment;
@@ -109,7 +109,7 @@ pub enum Withheld {
     Cap,
     /// No other endpoint is available.
     LastAvailable,
-    /// Too many endpoints fail together.
+    /// Too many endpoints fail together. The detector reports [`Withheld::Cap`] for that.
     Correlated,
     /// The proxy itself is unwell.
     SelfHealth,
@@ -206,12 +206,26 @@ impl OutlierDetector {
         // Not the suspicion of `record`: a success may have ended the row, siblings may have begun to fail meanwhile, and
         // an unwell proxy needs more failures.
         let finding = compare::finding_of(settings, members, index, score, now)?;
-        let objection = if finding.is_statistical() && fail_together(settings, members, now) {
-            Err(Withheld::Correlated)
-        } else {
-            Ok(())
-        };
-        rule(settings, members, index, finding, objection, score, now, rng)
+        rule(settings, members, index, finding, score, now, rng)
+    }
+
+    /// Decides about the member at `index`, which rejects requests that the others serve.
+    pub fn judge_rejections(
+        &self,
+        settings: &OutlierSettings,
+        members: &[JudgedEndpoint<'_>],
+        (index, evidence): (usize, &RejectionEvidence),
+        score: Score,
+        now: Moment,
+        rng: &mut Prng,
+    ) -> Option<OutlierVerdict> {
+        let _alone = self.lock();
+        let member = members.get(index).filter(|member| !member.ejection.is_out())?;
+        let verdict = rule(settings, members, index, evidence.summary(), score, now, rng)?;
+        if matches!(verdict.ruling, EjectionDecision::Ejected(_)) {
+            member.stats.responses().restart(Some(evidence.clone()));
+        }
+        Some(verdict)
     }
 
     /// Decides about all members. Called about once a second.
@@ -247,14 +261,9 @@ impl OutlierDetector {
         *ongoing = correlated.is_some();
 
         for (index, finding) in findings {
-            let objection = if finding.is_statistical() && *ongoing {
-                Err(Withheld::Correlated)
-            } else {
-                Ok(())
-            };
-            report.verdicts.extend(rule(
-                settings, members, index, finding, objection, score, now, rng,
-            ));
+            report
+                .verdicts
+                .extend(rule(settings, members, index, finding, score, now, rng));
         }
         if score.suspends() {
             for member in members {
@@ -305,15 +314,6 @@ fn returns(settings: &OutlierSettings, members: &[JudgedEndpoint<'_>], now: Mome
         }
     }
     returned
-}
-
-/// True if so many members have begun to fail that it cannot be their own fault.
-fn fail_together(settings: &OutlierSettings, members: &[JudgedEndpoint<'_>], now: Moment) -> bool {
-    let failing = members
-        .iter()
-        .filter(|member| !member.ejection.is_out() && member.stats.is_failing())
-        .count();
-    Correlated::of(settings, members, failing, now).is_some()
 }
 
 impl Correlated {
@@ -368,30 +368,23 @@ fn has_room(
 }
 
 /// Ejects a member, or reports once why not.
-#[expect(
-    clippy::too_many_arguments,
-    reason = "one decision, all of whose grounds are values"
-)]
 fn rule(
     settings: &OutlierSettings,
     members: &[JudgedEndpoint<'_>],
     index: usize,
     finding: OutlierEvidence,
-    objection: Result<(), Withheld>,
+
     score: Score,
     now: Moment,
     rng: &mut Prng,
 ) -> Option<OutlierVerdict> {
     let member = &members[index];
     let is_written = member.stats.written_finding(settings, now).is_some();
-    let objection = if is_written {
-        Ok(())
-    } else if score.suspends() {
-        Err(Withheld::SelfHealth)
-    } else {
-        objection
+    let permission = match score.suspends() && !is_written {
+        true => Err(Withheld::SelfHealth),
+        false => has_room(settings, members, member, &finding, is_written),
     };
-    let ruling = match objection.and_then(|()| has_room(settings, members, member, &finding, is_written)) {
+    let ruling = match permission {
         Err(reason) => {
             if !member.stats.withhold(reason) {
                 return None;

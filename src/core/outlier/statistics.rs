@@ -5,7 +5,7 @@ use std::time::Duration;
 /// Probability of `k` or more hits in `n` trials that hit with `p` each.
 ///
 /// Exact up to 200 trials, the normal approximation with correction for continuity above. In the far tail of a small `p`
-/// the approximation is too sure; [`super::Relative::min_gap`] keeps it from being used there.
+/// the approximation is too sure.
 pub(super) fn at_least(k: u32, n: u32, p: f64) -> f64 {
     if k == 0 || p >= 1.0 {
         return 1.0;

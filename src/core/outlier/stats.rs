@@ -2,13 +2,15 @@
 
 use std::num::NonZeroU32;
 use std::sync::OnceLock;
-use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use super::statistics::surprise;
 use super::streak::Streak;
 use super::written::{Kind, WrittenCounts};
-use super::{Attempted, Choice, FailureStage, OutlierEvidence, OutlierSettings, Standard, Trouble, Withheld};
+use super::{
+    Attempted, Choice, FailureStage, OutlierEvidence, OutlierSettings, ResponseSample, Standard, Trouble,
+    Withheld,
+};
 use crate::blame::LEAST_PATIENCE;
 use crate::moment::Moment;
 use crate::outcome::{AttemptOutcome, Origin};
@@ -22,7 +24,7 @@ use crate::written::{AtomicKeys, WrittenKeys};
 // Two endpoints in one cache line would make workers wait for each other.
 #[repr(align(128))]
 pub struct EndpointStats {
-    /// Failures in a row: four counts of 16 bits, see [`Rows`].
+    /// Failures in a row: see [`Rows`].
     rows: AtomicU64,
     last: LastAttempts,
     /// Failures in a row whose retries on other endpoints succeeded.
@@ -36,11 +38,11 @@ pub struct EndpointStats {
     /// no endpoint, but show that this one is no better than another.
     asides: Window,
     pub(super) streak: Streak,
+    responses: ResponseSample,
     /// Time at which the statistics were last cleared, in nanoseconds: attempts that began earlier say nothing about the time
     /// since.
     since: AtomicU64,
-    /// True if the last failure was [`FailureStage::RefusedBehind`].
-    is_refused_behind: AtomicBool,
+
     /// Last reason why an ejection was withheld, so that it is reported once.
     withheld: AtomicU32,
     /// Time of the last ejection by comparison with siblings, in nanoseconds; 0 for none.
@@ -62,8 +64,9 @@ impl EndpointStats {
             window: Window::new(window),
             asides: Window::new(window),
             streak: Streak::default(),
+            responses: ResponseSample::default(),
             since: AtomicU64::new(0),
-            is_refused_behind: AtomicBool::new(false),
+
             withheld: AtomicU32::new(0),
             fell: AtomicU64::new(0),
             keys: AtomicKeys::default(),
@@ -97,6 +100,12 @@ impl EndpointStats {
             return self.observe_written(settings, attempted, now);
         }
         self.observe_automatic(settings, attempted, now)
+    }
+
+    /// The sample in which rejections are compared.
+    #[must_use]
+    pub const fn responses(&self) -> &ResponseSample {
+        &self.responses
     }
 
     /// Makes the written counts and rates exact.
@@ -276,21 +285,20 @@ impl EndpointStats {
     ) -> bool {
         self.window.record(CallResult::Failed, now);
         self.streak.failed(now);
-        self.is_refused_behind
-            .store(kind == FailureStage::RefusedBehind, Ordering::Relaxed);
-        let longer: fn(Rows) -> Rows = match (origin, kind) {
+        let latest = match (origin, kind) {
             (_, FailureStage::ConnectFailed | FailureStage::ConnectTimeout) => {
                 let (before, after) = self.lengthen(Rows::with_unconnected);
                 let found = |rows: Rows| rows.unconnected(settings, Score::WELL).is_some();
                 // Of the workers that share a row one returns true.
                 return found(after) && !found(before);
             }
-            (Origin::Remote, FailureStage::Gateway) => Rows::with_gateway,
-            (Origin::Remote, FailureStage::ServerError) => Rows::with_server_error,
-            _ => Rows::with_broken,
+            (Origin::Remote, FailureStage::Gateway) => Latest::Gateway,
+            (Origin::Remote, FailureStage::ServerError) => Latest::ServerError,
+            (_, FailureStage::RefusedBehind) => Latest::RefusedBehind,
+            _ => Latest::Broken,
         };
         self.last.record(true);
-        self.lengthen(longer);
+        self.lengthen(|rows| rows.with_failure(latest));
         // Reasons that withhold an ejection are checked again by the next sweep.
         self.withheld.load(Ordering::Relaxed) == 0
             && settings.standard == Standard::Siblings
@@ -360,6 +368,7 @@ impl EndpointStats {
         self.withheld.store(0, Ordering::Relaxed);
         self.forget();
         self.clear_written();
+        self.responses.restart(None);
     }
 
     /// Forgets the failures of an outage that all endpoints shared. A few stay as a standard for others, because one success
@@ -416,27 +425,27 @@ impl EndpointStats {
         others: impl Fn(u32) -> f64,
     ) -> Option<OutlierEvidence> {
         let (limit, fewest) = self.limits(settings, now);
-        let rows = self.rows();
-        let in_a_row = |count: u32, threshold: Option<NonZeroU32>| {
-            let threshold = threshold?.get().min(LONGEST_ROW);
-            let others = (count >= threshold).then(|| others(count))?;
-            (surprise(count, count, others) >= limit).then_some((count, others))
+        let Rows {
+            failed: count,
+            latest,
+            ..
+        } = self.rows();
+        // The test is the same for all kinds of failure. The latest one only decides which setting applies and how it is reported.
+        let of_kind = match latest {
+            Latest::Gateway => settings.consecutive_gateway_errors.or(settings.consecutive_5xx),
+            Latest::ServerError => settings.consecutive_5xx,
+            Latest::Broken | Latest::RefusedBehind => settings.consecutive_local_errors,
         };
-        if let Some((count, others)) = in_a_row(rows.gateway, settings.consecutive_gateway_errors) {
-            return Some(OutlierEvidence::GatewayErrors { count, others });
-        }
-        if let Some((count, others)) = in_a_row(rows.broken, settings.consecutive_local_errors) {
-            return Some(match self.is_refused_behind.load(Ordering::Relaxed) {
-                true => OutlierEvidence::RefusedBehind { count, others },
-                false => OutlierEvidence::LocalErrors { count, others },
-            });
-        }
-        if let Some((count, others)) = in_a_row(rows.server, settings.consecutive_5xx) {
-            return Some(OutlierEvidence::ServerErrors { count, others });
-        }
-        let fewest = settings.failure_rate.and(NonZeroU32::new(fewest));
-        in_a_row(self.last.word().trailing_ones(), fewest)
-            .map(|(count, others)| OutlierEvidence::Streak { count, others })
+        let is_of_kind = of_kind.is_some_and(|least| count >= least.get().min(LONGEST_ROW));
+        let others =
+            (is_of_kind || (settings.failure_rate.is_some() && count >= fewest)).then(|| others(count))?;
+        (surprise(count, count, others) >= limit).then_some(match latest {
+            _ if !is_of_kind => OutlierEvidence::Streak { count, others },
+            Latest::Gateway => OutlierEvidence::GatewayErrors { count, others },
+            Latest::ServerError => OutlierEvidence::ServerErrors { count, others },
+            Latest::Broken => OutlierEvidence::LocalErrors { count, others },
+            Latest::RefusedBehind => OutlierEvidence::RefusedBehind { count, others },
+        })
     }
 
     /// Finding from the last attempts, compared with the siblings: the most surprising of several numbers of attempts
@@ -478,11 +487,6 @@ impl EndpointStats {
         !(!word).checked_shl(repeats).unwrap_or(0)
     }
 
-    /// True if the endpoint has begun to fail.
-    pub(super) fn is_failing(&self) -> bool {
-        failed_in(self.last.word(), STRETCHES[0]) >= MIN_FAILURES
-    }
-
     fn others(&self) -> f64 {
         // Ordering: Relaxed; a lone value, and a moment late is fine.
         f64::from(f32::from_bits(self.others.load(Ordering::Relaxed)))
@@ -494,7 +498,7 @@ impl EndpointStats {
     }
 
     /// Applies a failure to the rows. Returns them from before and after it.
-    fn lengthen(&self, longer: fn(Rows) -> Rows) -> (Rows, Rows) {
+    fn lengthen(&self, longer: impl Fn(Rows) -> Rows) -> (Rows, Rows) {
         // Ordering: Relaxed; the word is complete in itself.
         let mut seen = self.rows.load(Ordering::Relaxed);
         loop {
@@ -589,30 +593,40 @@ pub(super) fn failed_in(last: u64, total: u32) -> u32 {
     (last & mask).count_ones()
 }
 
-/// Failures in a row, by kind.
+/// Failures in a row, before and after the connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Rows {
-    pub(super) gateway: u32,
     pub(super) unconnected: u32,
-    pub(super) broken: u32,
-    pub(super) server: u32,
+    pub(super) failed: u32,
+    latest: Latest,
+}
+
+/// Kind of the latest failure after the connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+enum Latest {
+    #[default]
+    Broken,
+    RefusedBehind,
+    Gateway,
+    ServerError,
 }
 
 impl Rows {
     const fn unpack(word: u64) -> Self {
         Self {
-            gateway: (word & ROW) as u32,
-            unconnected: (word >> ROW_BITS & ROW) as u32,
-            broken: (word >> (2 * ROW_BITS) & ROW) as u32,
-            server: (word >> (3 * ROW_BITS) & ROW) as u32,
+            unconnected: (word & ROW) as u32,
+            failed: (word >> ROW_BITS & ROW) as u32,
+            latest: [
+                Latest::Broken,
+                Latest::RefusedBehind,
+                Latest::Gateway,
+                Latest::ServerError,
+            ][(word >> (2 * ROW_BITS) & 3) as usize],
         }
     }
 
     const fn pack(self) -> u64 {
-        self.gateway as u64
-            | (self.unconnected as u64) << ROW_BITS
-            | (self.broken as u64) << (2 * ROW_BITS)
-            | (self.server as u64) << (3 * ROW_BITS)
+        self.unconnected as u64 | (self.failed as u64) << ROW_BITS | (self.latest as u64) << (2 * ROW_BITS)
     }
 
     fn with_unconnected(self) -> Self {
@@ -622,26 +636,16 @@ impl Rows {
         }
     }
 
-    fn with_broken(self) -> Self {
+    fn with_failure(self, latest: Latest) -> Self {
         Self {
-            broken: longer(self.broken),
-            ..self
-        }
-    }
-
-    fn with_gateway(self) -> Self {
-        Self {
-            gateway: longer(self.gateway),
-            server: longer(self.server),
-            ..self
-        }
-    }
-
-    /// The application sent a response: neither the connection nor the gateway is at fault.
-    fn with_server_error(self) -> Self {
-        Self {
-            server: longer(self.server),
-            ..Self::default()
+            // A response from the application shows that connections work.
+            unconnected: if latest == Latest::ServerError {
+                0
+            } else {
+                self.unconnected
+            },
+            failed: longer(self.failed),
+            latest,
         }
     }
 

@@ -1,6 +1,5 @@
 //! Ejection: the tests by number, what is told apart and what is not, caps, and threads.
 
-use super::stats::Rows;
 use super::*;
 use crate::ejection::Ejection;
 use crate::moment::Moment;
@@ -254,10 +253,15 @@ fn rows_that_are_switched_off_or_too_short_say_nothing() {
     );
 }
 
+fn rows(fleet: &Fleet) -> (u32, u32) {
+    let rows = fleet.hosts[0].0.rows();
+    (rows.unconnected, rows.failed)
+}
+
 #[test]
 fn failed_connections_and_what_follows_them_are_counted_apart() {
     let fleet = Fleet::new(1);
-    let rows = |fleet: &Fleet| fleet.hosts[0].0.rows();
+
     let all = [
         (LOCAL, FailureStage::ConnectTimeout),
         (LOCAL, FailureStage::Other),
@@ -268,24 +272,14 @@ fn failed_connections_and_what_follows_them_are_counted_apart() {
     for (outcome, kind) in all {
         fleet.went(0, outcome, kind, at(1));
     }
-    let expected = Rows {
-        gateway: 1,
-        unconnected: 2,
-        broken: 2,
-        server: 1,
-    };
-    assert_eq!(rows(&fleet), expected);
+    assert_eq!(rows(&fleet), (2, 3));
     // A 500 is an answer of the application.
     fleet.went(0, REMOTE, FailureStage::ServerError, at(1));
-    let expected = Rows {
-        server: 2,
-        ..Rows::default()
-    };
-    assert_eq!(rows(&fleet), expected);
+    assert_eq!(rows(&fleet), (0, 4));
     for good in [SUCCESS, AttemptOutcome::Slow] {
         fleet.went(0, LOCAL, FailureStage::Other, at(1));
         fleet.went(0, good, FailureStage::Other, at(1));
-        assert_eq!(rows(&fleet), Rows::default());
+        assert_eq!(rows(&fleet), (0, 0));
     }
 }
 
@@ -487,7 +481,7 @@ fn scenario_12_a_gap_that_chance_explains_is_none() {
 }
 
 #[test]
-fn scenario_13_five_of_ten_together_are_not_their_own_fault() {
+fn scenario_13_five_of_ten_together_are_ejected_and_reported_once() {
     let settings = by_share();
     let mut fleet = Fleet::new(10);
     let mut raised = Vec::new();
@@ -497,9 +491,6 @@ fn scenario_13_five_of_ten_together_are_not_their_own_fault() {
             fleet.feed(host, if host < 5 { 8 } else { 0 }, 10, now);
         }
         let report = fleet.sweep(&settings, now);
-        assert_eq!(fleet.out(), [0usize; 0], "no mass ejection in second {second}");
-        let withheld = EjectionDecision::Withheld(Withheld::Correlated);
-        assert!(report.verdicts.iter().all(|v| v.ruling == withheld));
         raised.extend(report.correlated);
     }
     let correlated = Correlated {
@@ -508,7 +499,7 @@ fn scenario_13_five_of_ten_together_are_not_their_own_fault() {
         allowed: 5,
     };
     assert_eq!(raised, [correlated], "it is told once");
-    assert!(fleet.outlier_detector.is_correlated());
+    assert_eq!(fleet.out(), [0, 1, 2, 3, 4]);
     let quiet = at(70_000);
     assert_eq!(fleet.sweep(&settings, quiet), SweepReport::default());
     assert!(!fleet.outlier_detector.is_correlated(), "it ends by itself");
@@ -527,7 +518,11 @@ fn scenario_13_those_that_fail_one_after_the_other_are_stopped_too() {
         raised |= fleet.sweep(&settings, now).correlated.is_some();
     }
     assert!(raised);
-    assert_eq!(fleet.out(), [0, 1, 2, 3], "the fifth makes half of them");
+    assert_eq!(
+        fleet.out(),
+        [0, 1, 2, 3, 4],
+        "the sixth would make more than half"
+    );
 }
 
 #[test]
@@ -665,7 +660,7 @@ fn what_fails_as_often_as_elsewhere_is_no_surge() {
 }
 
 #[test]
-fn many_that_begin_to_fail_together_are_not_ejected_for_it() {
+fn many_that_begin_to_fail_together_take_no_healthy_one_with_them() {
     let settings = OutlierSettings::default();
     let mut fleet = Fleet::new(6);
     (0..6).for_each(|host| fleet.feed(host, 0, 800, at(1)));
@@ -680,12 +675,7 @@ fn many_that_begin_to_fail_together_are_not_ejected_for_it() {
             }
         }
     }
-    let expected = EjectionDecision::Withheld(Withheld::Correlated);
-    assert!(
-        !reasons.is_empty() && reasons.iter().all(|ruling| *ruling == expected),
-        "{reasons:?}"
-    );
-    assert!(fleet.out().is_empty());
+    assert_eq!(fleet.out(), [0, 1, 2], "{reasons:?}");
 
     let off = OutlierSettings {
         failure_rate: None,
@@ -927,14 +917,14 @@ proptest! {
     #[test]
     fn rows_agree_with_a_list(outcomes in prop::collection::vec(0u8..6, 0..60)) {
         let fleet = Fleet::new(1);
-        let mut rows = Rows::default();
+        let mut expected = (0, 0);
         for outcome in outcomes {
             match outcome {
-                0 => rows.unconnected += 1,
-                1 => (rows.gateway, rows.server) = (rows.gateway + 1, rows.server + 1),
-                2 => rows = Rows { server: rows.server + 1, ..Rows::default() },
+                0 => expected.0 += 1,
+                1 => expected.1 += 1,
+                2 => expected = (0, expected.1 + 1),
                 3 | 4 => {}
-                _ => rows = Rows::default(),
+                _ => expected = (0, 0),
             }
             let (outcome, kind) = match outcome {
                 0 => (LOCAL, FailureStage::ConnectFailed),
@@ -945,7 +935,7 @@ proptest! {
                 _ => (SUCCESS, FailureStage::Other),
             };
             fleet.went(0, outcome, kind, at(1));
-            prop_assert_eq!(fleet.hosts[0].0.rows(), rows);
+            prop_assert_eq!(rows(&fleet), expected);
         }
     }
 }

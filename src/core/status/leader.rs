@@ -3,7 +3,7 @@
 use super::facts::{ClusterFacts, RouteFacts};
 use super::finding::{Finding, Impact};
 use super::service::troubles;
-use super::words::{one_line, span};
+use super::words::{one_line, shell_word, span};
 use crate::group::GroupPhase;
 
 /// Rewords the problem of a cluster whose primary only stalls, for which `waiting` requests wait.
@@ -16,8 +16,19 @@ pub fn mark_stalled(findings: &mut [Finding], cluster: &str, waiting: u32) {
                 "Holds each write until its own timeout ({waiting} waiting now), because no other member has taken over."
             );
             finding.you = "Check the primary's host. If it is only busy or frozen, the writes continue when it responds again. If \
-                it is lost, make sure that it stays down, and promote a replica."
+                it is lost, make sure that it stays down, and promote a replica unless a failover manager does that for you."
                 .to_owned();
+        }
+    }
+}
+
+/// Adds a warning to the advice about the unhealthy endpoints of a cluster that has a leader.
+pub fn mark_members(findings: &mut [Finding], cluster: &str) {
+    for finding in findings {
+        if finding.cause == "endpoints_out" && finding.cluster.as_deref() == Some(cluster) {
+            finding
+                .you
+                .push_str(" Before you start a former leader, make sure that it will rejoin as a follower.");
         }
     }
 }
@@ -42,8 +53,12 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
         ),
     };
     let new = |cause, title: String| Finding::new(cause, name, impact, title).command(&["leader", name]);
-    let accept = "If the cluster was restored, rebuilt or replaced on purpose, accept its epoch (the \
-        number that increases with each leader change). Writes made in a later epoch may be lost.";
+    // This command can lose data, so it appears only inside its condition, and never as the line to paste.
+    let accept = format!(
+        "Only if the cluster was restored, rebuilt or replaced on purpose, accept its epoch (the number that increases with each \
+         leader change) with `bellwether leader {} accept-epoch`. Writes made in a later epoch may be lost.",
+        shell_word(name)
+    );
     let finding = match leader.phase {
         GroupPhase::Steady => new("writes_paused", format!("Writes to {name} are paused"))
             .you("Resume writes when the switchover is done. Otherwise the pause expires automatically.")
@@ -57,8 +72,7 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
             new("no_leader", format!("{name} has no leader")).you(
                 "If the service elects its own leader, wait for the election. If it does not, or if the \
                 election never finishes, check that the members are running and can reach each other \
-                and this machine.",
-            )
+                and this machine. Promote a replica by hand only after you have made sure that the last leader stays down.",)
         }
         GroupPhase::Isolated => new("isolated", format!("The leader of {name} is unknown")).you(
             "Check that the members, or the registry that names the leader, are running and can be \
@@ -70,8 +84,7 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
                 remains after you have stopped them, confirm your choice with `accept-epoch`.",
         ),
         GroupPhase::Fenced => new("fenced", format!("The epoch of {name} has gone backwards"))
-            .you(accept)
-            .command(&["leader", name, "accept-epoch"]),
+            .you(format!("Look for a member that has the later epoch, and bring it back. {accept}")),
     };
     let why = match leader.phase {
         GroupPhase::Steady => "An operator has paused writes.".to_owned(),

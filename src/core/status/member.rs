@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::finding::{Finding, Impact};
-use super::words::{one_line, span};
+use super::words::{one_line, shell_word, span};
 use crate::group::consistency::{OnStale, ReadFrom};
 use crate::group::view::Staleness;
 use crate::group::{
@@ -236,10 +236,9 @@ impl<'a> GroupReview<'a> {
                     .why("This member reports a different cluster ID from the one that the proxy expects.");
                 match self.view.all().all(|(_, known)| known.foreign) {
                     true => finding
-                        .you("Correct the list of endpoints. If the cluster was rebuilt or replaced on \
-                            purpose, accept the new cluster with this command.")
-                        .command(&["leader", name, "accept-epoch"]),
-                    false => finding.you("Correct this member's address, remove it from the cluster, or rebuild it from the leader."),
+                        .you(format!("Correct the list of endpoints. Only if the cluster was rebuilt or replaced on \
+                            purpose, accept the new one with `bellwether leader {} accept-epoch`.", shell_word(name))),
+                    false => finding.you("Correct this member's address, or remove it from the list. Do not rebuild it until you know whose data it holds."),
                 }
             }
             Trouble::Silent(age) => new("member_silent", "does not report its role")
@@ -250,7 +249,7 @@ impl<'a> GroupReview<'a> {
                 .you("Check that the member, and its agent if it has one, is running and can be reached from this machine."),
             Trouble::ClaimsToLead => new("stale_leader", "still claims to be the leader")
                 .why("Another member is the leader now. Writes that bypass the proxy and reach this member can be lost.")
-                .you("Stop this member, or make it a replica of the current leader."),
+                .you("Stop this member, and save any writes that only it has before you make it a replica of the current leader."),
             Trouble::Stopped(time) => new("replica_stopped", "has stopped replicating")
                 .why(format!("This replica is missing writes from the leader, and its replication \
                     position has not advanced for {}.", span(time)))

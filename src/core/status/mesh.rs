@@ -48,7 +48,7 @@ impl MeshNotice {
                             "Serves these callers for now, but will refuse them once you make `mesh` strict."
                         }
                     })
-                    .you("Give these callers a sidecar, or exclude the port from traffic capture.")
+                    .you("Give these callers a sidecar. Excluding the port from traffic capture would also turn off its access rules.")
             }
             Self::PlainCalls { called, is_strict } => {
                 let title = format!(

@@ -28,6 +28,7 @@ mod notice;
 mod overload;
 mod postgres;
 mod protection;
+mod recurring;
 mod rejected;
 mod service;
 mod silence;
@@ -54,7 +55,7 @@ pub use hidden_caller::hidden_caller;
 pub use http2::{FullConnection, moved_to_http1};
 pub use http3::Http3Notice;
 pub use journal::{JournalLine, OpenProblem, ProblemJournal};
-pub use leader::mark_stalled;
+pub use leader::{mark_members, mark_stalled};
 pub use loss::{Loss, is_failure, is_rejection};
 pub use member::{GroupReview, MemberWatch};
 pub use mesh::MeshNotice;
@@ -62,6 +63,7 @@ pub use notice::Notice;
 pub use overload::add_overload;
 pub use postgres::PostgresTrouble;
 pub use protection::Protection;
+pub use recurring::{Recurrence, recurring_errors};
 pub use rejected::{RejectedConnections, RejectedRequests};
 pub use silence::{Activity, Hang, SilenceWatch};
 pub use source::SourceTrouble;
@@ -106,6 +108,9 @@ pub fn judge(facts: &StatusFacts) -> Vec<Finding> {
         ];
         let mut explained_by = Vec::new();
         for mut finding in causes.into_iter().flatten() {
+            if cluster.endpoints == 0 {
+                notice::explain_by_discovery(&mut finding, &cluster.name, &mut found);
+            }
             finding.cluster = Some(cluster.name.clone());
             finding.explained_by.clone_from(&explained_by);
             explained_by.push(finding.id.clone());

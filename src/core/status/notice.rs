@@ -9,7 +9,7 @@ use super::finding::{Finding, Impact};
 use super::http3::Http3Notice;
 use super::mesh::MeshNotice;
 use super::rejected::{RejectedConnections, RejectedRequests};
-use super::words::{counted, span};
+use super::words::{counted, shell_word, span};
 use crate::moment::Moment;
 use crate::shed::OverloadLevel;
 
@@ -216,6 +216,18 @@ fn discovery_stale(cluster: &str, error: &str) -> Finding {
         .you("Fix the discovery source before you next deploy the service.")
 }
 
+/// Makes a failed discovery part of the outage of a cluster that it has left without endpoints.
+pub(super) fn explain_by_discovery(outage: &mut Finding, cluster: &str, others: &mut [Finding]) {
+    if let Some(discovery) = others
+        .iter_mut()
+        .find(|other| other.cause == "discovery_stale" && other.cluster.as_deref() == Some(cluster))
+    {
+        discovery.explained_by.push(outage.id.clone());
+        outage.why = format!("{}. {}", discovery.title, discovery.why);
+        "Check the spelling of the name in the configuration, and that DNS or the registry lists a running instance for it.".clone_into(&mut outage.you);
+    }
+}
+
 fn certificate(file: &str, owner: &str, left: Duration) -> Finding {
     let (impact, title) = match left.is_zero() {
         true => (Impact::Refusing, "A certificate has expired".to_owned()),
@@ -353,8 +365,8 @@ fn incomplete(cluster: &str, address: &str) -> Finding {
     of_endpoint("incomplete", cluster, address, "is incomplete")
         .why("This endpoint is new, has missed a write, or may have applied a write out of order.")
         .does("Still sends new writes to this endpoint, but sends reads to endpoints that have all the data.")
-        .you("Copy the missing data from another endpoint, then mark this endpoint as complete with this command.")
-        .command(&["copies", cluster, "accept", address])
+        .you(format!("Copy the missing data from another endpoint. Only after that, mark this one as complete with `bellwether copies {} accept {}`.", shell_word(cluster), shell_word(address)))
+        .command(&["copies", cluster])
 }
 
 fn fleet_unreachable() -> Finding {

@@ -37,8 +37,34 @@ impl SourceTrouble {
         finding
             .why(format!("{source} {what}."))
             .does("Keeps probing it at regular intervals.")
-            .you(remedy)
+            .you(remedy.replace(
+                "leader CLUSTER",
+                &format!("leader {}", super::words::shell_word(cluster)),
+            ))
             .command(&["leader", cluster])
+    }
+
+    /// Adds the problem, and merges it with those that only show its consequences.
+    pub fn add_to(&self, all: &mut Vec<Finding>, cluster: &str) {
+        let mut own = self.finding(cluster, all);
+        let last_leader = format!("The last leader was {}.", self.source);
+        let is_down = self.what.starts_with("is down");
+        for other in all.iter_mut().filter(|other| other.cluster == own.cluster) {
+            match other.cause {
+                "no_leader" if is_down && other.why.contains(&last_leader) => {
+                    other.why = format!("{} {}", other.why, own.why);
+                    other.you.clone_from(&own.you);
+                    own.explained_by.push(other.id.clone());
+                }
+                "endpoints_out"
+                    if other.impact >= own.impact && other.endpoint.as_ref() == Some(&self.source) =>
+                {
+                    other.explained_by.push(own.id.clone());
+                }
+                _ => {}
+            }
+        }
+        all.push(own);
     }
 }
 

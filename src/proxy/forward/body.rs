@@ -421,6 +421,7 @@ impl Body {
                 cx: Some(cx),
             };
         }
+        streaming.attempt.awaits_content = streaming.exchange.size_hint().exact().is_none();
         if let Some((ends, _)) = streaming.ends {
             cx.time.timer.set(ends);
         }
@@ -560,6 +561,7 @@ impl Body {
                 Poll::Ready(Some(Ok(frame)))
             }
             Poll::Ready(None) => {
+                streaming.attempt.awaits_content = false;
                 self.complete();
                 Poll::Ready(None)
             }

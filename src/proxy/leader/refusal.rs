@@ -9,18 +9,19 @@ use crate::request::cx::RequestCx;
 use bellwether_cluster::Cluster;
 use bellwether_cluster::group::refusals::{self, MemberRefusal, Needs};
 use bellwether_headers::HeaderFlags;
+use bellwether_message::grpc::is_grpc;
 use bellwether_snapshot::Route;
 
 impl GroupRequest {
     /// True if a response can refuse the request at all.
     pub(crate) fn may_be_refused(&self, response: &UpstreamResponse) -> bool {
         let head = &response.head;
-        self.placement
-            .leadership()
-            .refusals
-            .may_be(head.status, &head.headers)
-            || (self.placement.routing().leader().is_some()
-                && (self.is_ambiguous || head.headers.has(HeaderFlags::GRPC)))
+        let refusals = &self.placement.leadership().refusals;
+        refusals.may_be(head.status, &head.headers)
+            || match self.placement.routing().leader() {
+                Some(_) => self.is_ambiguous || head.headers.has(HeaderFlags::GRPC),
+                None => !refusals.behind.is_empty() && is_grpc(&head.headers),
+            }
     }
 
     /// Reads a refusal for which another member is asked; none if the response goes to the client.
@@ -40,6 +41,14 @@ impl GroupRequest {
             Needs::Trailers => rest.peek(cx, &route.failure_when).await,
             Needs::Content(length) => content = rest.gather(cx, length).await,
         }
+        // gRPC reports a server error in its own status, which may follow the head.
+        let is_call_to_replica = is_grpc(&response.head.headers)
+            && cluster.options().learns_writing_reads
+            && self.placement.routing().leader().is_none();
+        if is_call_to_replica {
+            rest.peek(cx, &route.failure_when).await;
+        }
+        let of_call = (is_call_to_replica && rest.attempt.has_failed()).then_some(MemberRefusal::Behind);
         let answer = refusals::PartialResponse {
             status: response.head.status,
             headers: &response.head.headers,
@@ -50,7 +59,7 @@ impl GroupRequest {
         self.is_ambiguous = looks_read_only && self.may_return_value;
         let refusal = match looks_read_only && !self.may_return_value {
             true => MemberRefusal::NotLeader(None),
-            false => refusals.read(answer, index, &cluster.endpoints)?,
+            false => refusals.read(answer, index, &cluster.endpoints).or(of_call)?,
         };
         // No member has more than the leader, which must not get the request twice.
         let is_behind = refusal == MemberRefusal::Behind;

@@ -67,6 +67,9 @@ impl RequestCx {
         let now = worker.tools.wheel.recent();
         if active_breaker.breaker.state() != BreakerState::Closed && !self.has_written(Key::OpenDuration) {
             self.pass_sign_of_life(active_breaker, now);
+            if let Some(change) = active_breaker.breaker.hasten(&active_breaker.settings, now) {
+                self.report_change(active_breaker, &change);
+            }
         }
         let changed = |change: &Transition| self.report_change(active_breaker, change);
         let rng = &mut worker.rng.borrow_mut();

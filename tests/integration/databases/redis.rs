@@ -169,3 +169,29 @@ async fn readiness_waits_for_the_sentinels_although_all_servers_have_answered() 
     proxy.ready().await;
     assert_eq!(group(&proxy).await["leader"]["endpoint"], a.to_string());
 }
+
+#[tokio::test]
+async fn a_dead_primary_is_one_problem_whose_advice_keeps_the_data() {
+    let ([mut primary, replica], [a, b]) = pair().await;
+    let site = Site::new(&[("a", a), ("b", b)]);
+    let proxy = proxy(&site.config(EVENTUAL, "preset: redis")).await;
+    assert_eq!(write(&proxy, "").await.text(), "a");
+    primary.ask(&["set", "order", "paid"]);
+    eventually("it is copied", || replica.ask(&["get", "order"]).contains("paid")).await;
+    primary.kill();
+    let only_advice_is = async |words: &str| {
+        eventually_async(words, || async {
+            let overview = proxy.admin_get("/api/v1/overview").await.json();
+            overview["counts"]["problems"] == 1
+                && overview["problems"].to_string().contains(words)
+                && overview["clusters"].to_string().matches("check_failed").count() == 1
+                && proxy.metrics().await.sum("bellwether_endpoint_up", &[]) == 1.0
+        })
+        .await;
+    };
+    only_advice_is("`REPLICAOF NO ONE`").await;
+    replica.ask(&["replicaof", "no", "one"]);
+    assert_eq!(write(&proxy, "").await.text(), "b");
+    only_advice_is("as a replica").await;
+    assert!(replica.ask(&["get", "order"]).contains("paid"));
+}

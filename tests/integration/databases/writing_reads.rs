@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use super::redis::pair;
 use super::{EVENTUAL, Site, reads_go_to};
+use crate::grpc::{ends_with, status_of_call};
 use crate::status::problem;
 use crate::support::client::get;
 use crate::support::eventually_async;
@@ -146,4 +147,28 @@ async fn an_instance_that_fails_everything_is_ejected_and_teaches_nothing() {
     .await;
     let overview = proxy.admin_get("/api/v1/overview").await.text();
     assert!(!overview.contains("writing_reads"), "{overview}");
+}
+
+#[tokio::test]
+async fn a_grpc_read_goes_to_the_primary_after_a_server_error_but_not_after_another() {
+    let (_servers, [a, b]) = pair().await;
+    for (trailers, status) in [(&[("grpc-status", "2")], "0"), (&[("grpc-status", "5")], "5")] {
+        let (primary, replica) = (ends_with(&[("grpc-status", "0")]), ends_with(trailers));
+        let endpoints = format!(
+            "endpoints: [{{ address: '{}', database: '{a}' }}, {{ address: '{}', database: '{b}' }}]",
+            primary.address(),
+            replica.address()
+        );
+        let config = Site(Vec::new()).config(
+            "{ cluster: app, consistency: eventual, operation: read }",
+            "preset: redis",
+        );
+        let proxy = proxy(&config.replace("endpoints: []", &endpoints)).await;
+        eventually_async("the replica gets a call", || async {
+            let (seen, _) = status_of_call(&proxy).await;
+            assert!(replica.requests() == 0 || seen == status, "{seen}");
+            replica.requests() > 0
+        })
+        .await;
+    }
 }

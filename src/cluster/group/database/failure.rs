@@ -114,7 +114,7 @@ impl Failure {
     }
 
     pub(super) fn no_tls() -> Self {
-        let remedy = "Enable TLS in the database, or remove `leader.tls`. Then reload the proxy.";
+        let remedy = "Enable TLS in the database, then reload the proxy. Only on a trusted network, remove `leader.tls` instead.";
         Self::new(
             FailureKind::Handshake,
             "fails the TLS handshake",

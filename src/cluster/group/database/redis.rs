@@ -71,7 +71,7 @@ fn explain(code: &str, details: Option<&str>) -> Option<Failure> {
         "NOPERM" => Failure::privilege(message, "Run `ACL SETUSER name +info` on every member."),
         "DENIED" => Failure::login(
             message,
-            "Give Redis a password, or turn its `protected-mode` off.",
+            "Give Redis a password, which its `protected-mode` requires, and put that in `leader.password`.",
         ),
         "LOADING" => Failure::down(message),
         "BUSY" => Failure::busy(message),

@@ -25,6 +25,7 @@
 
 mod bounds;
 mod client;
+mod costs;
 mod hangs;
 mod invariants;
 mod nemesis;

@@ -5,6 +5,7 @@
 //! is reported while it goes on ([`overdue`]).
 
 mod overdue;
+mod rejection;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,7 +18,7 @@ use bellwether_core::ejection::Probe;
 use bellwether_core::hang::HangWatch;
 use bellwether_core::heartbeat::ReportedState;
 use bellwether_core::last_response::Reachability;
-use bellwether_core::outlier::Choice;
+use bellwether_core::outlier::{Choice, RequestPattern};
 use bellwether_core::turn::Upload;
 use bellwether_core::written::{Key, WrittenKeys};
 use bellwether_core::{AttemptOutcome, Moment, Origin, Reason, outlier};
@@ -134,6 +135,10 @@ pub(crate) struct AttemptGuard {
     /// The request is sent elsewhere if this attempt is given up.
     may_move: bool,
     watch: HangWatch,
+    /// Set if the response is yet to be compared with those of other endpoints.
+    pattern: Option<RequestPattern>,
+    /// The response is a stream, and nothing has followed its head.
+    pub(crate) awaits_content: bool,
     /// Reason for which a Bellwether behind this one has ended the request.
     reported: Option<Reason>,
 }
@@ -173,6 +178,8 @@ impl AttemptGuard {
             choice: target.choice,
             may_move: target.may_move,
             watch: HangWatch::default(),
+            pattern: None,
+            awaits_content: false,
             reported: None,
         }
     }
@@ -425,7 +432,9 @@ impl AttemptGuard {
 
     /// True if the attempt tested an ejected endpoint, which has not served it.
     pub(crate) fn is_failed_probe(&self) -> bool {
-        self.is_probe() && matches!(self.ending, Ending::AnsweredFailure | Ending::AskedForLess)
+        self.is_probe()
+            && (matches!(self.ending, Ending::AnsweredFailure | Ending::AskedForLess)
+                || matches!(self.outcome_of_trial(), Some(AttemptOutcome::Failure(_))))
     }
 
     /// Hands the place at the endpoint over to a retry, if that goes to the same one.
@@ -496,11 +505,19 @@ impl AttemptGuard {
             .state
             .last_response
             .record(outcome, now);
+        self.report_sample();
+        let outcome = self.outcome_of_trial().unwrap_or(outcome);
         let probe = self.probe.take();
+        let has_lost_client =
+            probe.is_some() && self.awaits_content && matches!(outcome, AttemptOutcome::Failure(_));
         let attempted = self.attempted(outcome, now);
         let mut rng = self.worker.rng.borrow_mut();
         self.cluster
             .attempted(self.index, probe, attempted, self.event_cx(now), &mut rng);
+        // A response that has begun cannot be repeated, so each further trial would cost a request.
+        if has_lost_client {
+            self.cluster.endpoints[self.index].state.ejection.end_trials();
+        }
     }
 
     /// Outcome for the balancer. A request that fails again is ignored: an endpoint that gets the

@@ -15,11 +15,12 @@ use crate::request::cx::RequestCx;
 
 impl AttemptGuard {
     /// Teaches the cluster how long a response has taken.
-    pub(crate) fn remember_page(&self, cx: &RequestCx, now: Moment) {
+    pub(crate) fn remember_page(&mut self, cx: &RequestCx, now: Moment) {
         let Some(took) = self.rtt else { return };
         cx.note_response(&self.cluster, self.ending, took, now);
         if self.ending == Ending::Answered {
             self.cluster.state.pages.record(|| cx.page(), took, now);
+            self.sample(cx, now);
         }
     }
 
@@ -53,6 +54,8 @@ impl AttemptGuard {
 
     /// Records that more of the body has come. After a stall that shows that the endpoint only sends slowly.
     pub(crate) fn progressed(&mut self) {
+        self.awaits_content = false;
+        self.report_sample();
         if self.watch.progressed() {
             let now = self.worker.tools.wheel.recent();
             let attempted = self.attempted(AttemptOutcome::Slow, now);

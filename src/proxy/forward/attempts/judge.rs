@@ -90,6 +90,7 @@ impl Forwarding<'_> {
         response: UpstreamResponse,
     ) -> NextStep {
         if response.rest.attempt.ending() == Ending::Answered
+            && !response.rest.attempt.is_failed_probe()
             && (self.retries)
                 .retryable_answer(response.head.status.as_u16(), response.rest.attempt.grpc_status())
                 .is_none()

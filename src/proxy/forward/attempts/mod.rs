@@ -7,6 +7,7 @@
 //! Invariants: the client gets the last response rather than none; every response that it does not get releases its
 //! connection.
 
+mod crash;
 mod group;
 mod judge;
 mod later;
@@ -142,6 +143,9 @@ pub(crate) async fn attempts(
             }
             Err(failed) if forwarding.group_request.is_some() => {
                 Box::pin(forwarding.judge_failure_in_group(cx, index, failed)).await
+            }
+            Err(failed) if forwarding.may_spread_crash(cx, index, &failed) => {
+                Box::pin(forwarding.judge_possible_crash(cx, index, failed)).await
             }
             Err(failed) => forwarding.judge_failure(cx, index, failed),
         };

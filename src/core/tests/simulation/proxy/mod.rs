@@ -381,10 +381,6 @@ impl Candidates for View<'_> {
         settings.has(Rule::Floor) && settings.outlier.is_some_and(|outlier| outlier.mode.enforces())
     }
 
-    fn awaits_read(&self, index: usize, now: Moment) -> bool {
-        self.sim.endpoints[index].ejection.awaits_read(now)
-    }
-
     fn try_trial(&self, index: usize, now: Moment) -> Option<Rights> {
         let endpoint = &self.sim.endpoints[index];
         if !endpoint

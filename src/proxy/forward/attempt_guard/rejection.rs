@@ -1,0 +1,60 @@
+//! Connects an attempt to the comparison of [rejections](bellwether_core::outlier::Rejection).
+
+use bellwether_core::blame::{Ending, LEAST_PATIENCE};
+use bellwether_core::outlier::{Choice, Rejection, RequestPattern};
+use bellwether_core::written::Key;
+use bellwether_core::{AttemptOutcome, Moment};
+
+use super::AttemptGuard;
+use crate::request::cx::RequestCx;
+
+impl AttemptGuard {
+    /// Decides whether this response is compared. Endpoints that a key has chosen get different requests, so theirs are not.
+    pub(super) fn sample(&mut self, cx: &RequestCx, now: Moment) {
+        if self.is_probe()
+            || (self.choice == Choice::Balanced
+                && !self.has_failed_before
+                && self.cluster.samples_response(self.index, now))
+        {
+            self.pattern = Some(RequestPattern::of(cx.method.as_str(), cx.uri.path()));
+        }
+    }
+
+    /// An explicit `failure_when` lists all statuses that count against an endpoint.
+    fn rejection(&self) -> Option<Rejection> {
+        match (self.code, self.grpc) {
+            (400.., _) => (!self.written.has(Key::FailureStatus)).then_some(Rejection::Status(self.code)),
+            (_, Some(code @ 1..)) => (!self.written.has(Key::FailureGrpc)).then_some(Rejection::Grpc(code)),
+            _ => (self.awaits_content && self.since_head() >= LEAST_PATIENCE).then_some(Rejection::NoContent),
+        }
+    }
+
+    /// Reports a sampled response, at its first content or at its end.
+    #[inline]
+    pub(super) fn report_sample(&mut self) {
+        if !self.is_probe()
+            && let Some(pattern) = self.pattern.take()
+            && matches!(self.ending, Ending::Answered | Ending::Switched)
+        {
+            let event_cx = self.event_cx(self.worker.tools.wheel.recent());
+            self.cluster.compare_response(
+                self.index,
+                pattern,
+                self.rejection(),
+                event_cx,
+                &mut self.worker.rng.borrow_mut(),
+            );
+        }
+    }
+
+    /// The outcome of a response that tests an ejected endpoint and is no failure.
+    pub(super) fn outcome_of_trial(&self) -> Option<AttemptOutcome> {
+        let pattern = self
+            .pattern
+            .filter(|_| self.is_probe() && self.ending == Ending::Answered)?;
+        Some(
+            self.cluster
+                .outcome_of_trial(self.index, pattern, self.rejection()),
+        )
+    }
+}
