@@ -236,6 +236,13 @@ fn details(out: &mut String, overview: &Value) {
             ];
             columns.retain(|column| !column.is_empty());
             _ = writeln!(out, "  {}", columns.join("   "));
+            if endpoint["kept"] == true {
+                _ = writeln!(
+                    out,
+                    "    still gets requests, although it {}",
+                    text(&endpoint["trouble"])
+                );
+            }
             if let Some(reason) = endpoint.get("less_traffic") {
                 _ = writeln!(out, "    gets less traffic because {}", text(reason));
             }

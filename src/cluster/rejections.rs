@@ -3,6 +3,7 @@
 use bellwether_core::outlier::{
     EjectionDecision, Rejection, RejectionEvidence, RequestPattern, ResponseSample,
 };
+use bellwether_core::written::Key;
 use bellwether_core::{AttemptOutcome, Moment, Origin, Prng};
 
 use crate::outliers::EventContext;
@@ -35,7 +36,9 @@ impl Cluster {
                 .outlier
                 .as_ref()
                 .is_some_and(|settings| settings.failure_rate.is_some())
-            && !self.written().has_ejection_rule()
+            && ![Key::ServerErrors, Key::GatewayErrors, Key::FailureRate]
+                .into_iter()
+                .any(|key| self.written().has(key))
     }
 
     fn responses_beside(&self, index: usize) -> impl Iterator<Item = &ResponseSample> {
@@ -74,17 +77,17 @@ impl Cluster {
         pattern: RequestPattern,
         rejection: Option<Rejection>,
     ) -> AttemptOutcome {
-        let endpoint = &self.endpoints[index];
-        let Some(evidence) = endpoint.rejections() else {
+        // If the rejections have moved to the others with the traffic, the requests were their cause after all.
+        let still_holds =
+            |evidence: &RejectionEvidence| self.responses_beside(index).any(|other| other.serves(evidence));
+        let Some(evidence) = self.endpoints[index].rejections().filter(still_holds) else {
             return AttemptOutcome::Success;
         };
         if rejection
             .is_some_and(|rejection| (rejection == Rejection::NoContent) == evidence.is_about_streams())
         {
             AttemptOutcome::Failure(Origin::Remote)
-        } else if evidence.concerns(pattern)
-            || !self.responses_beside(index).any(|other| other.serves(&evidence))
-        {
+        } else if evidence.concerns(pattern) {
             AttemptOutcome::Success
         } else {
             // It may have served this operation all along, and clients still ask for the one that it rejected.

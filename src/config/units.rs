@@ -397,7 +397,12 @@ fn bad_duration(text: &str) -> InvalidText {
                 advice!("write a time such as " Sample("5s") ", or " Sample("off") " where that is allowed");
             return InvalidText::new("E0301", format!("duration `{text}` has no unit"), label);
         }
-        let label = advice!("write " Replace("{trimmed}s") " or " Replace("{trimmed}ms")).or_say("");
+        // The first suggestion becomes the printed change, and round thousands are nearly always milliseconds.
+        let label = match trimmed.ends_with("000") {
+            true => advice!("write " Replace("{trimmed}ms") " or " Replace("{trimmed}s")),
+            false => advice!("write " Replace("{trimmed}s") " or " Replace("{trimmed}ms")),
+        }
+        .or_say("");
         return InvalidText::new("E0301", format!("duration `{text}` has no unit"), label);
     }
     // A duration in ISO 8601, such as PT1M30S.

@@ -158,6 +158,7 @@ fn a_change_keeps_the_values_and_the_comments() {
         ("rate_limit: { rate: 5r/m }", "rate_limit: { rate: 5/m }"),
         ("path: /api", "match: { path_prefix: /api }"),
         ("read_timeout: 5", "timeout: 5s"),
+        ("timeout: 30000", "timeout: 30000ms"),
         ("timeout_server: 5000", "timeout: 5000ms"),
         ("max_request_body_bytes: 100000", "max_body_size: 100000B"),
         ("allow: all", "allow: off"),
@@ -224,6 +225,7 @@ fn no_change_gives_a_key_another_meaning_or_drops_it() {
     for cluster in [
         "[a.example:1], timeout: 2s",
         "[a.example:1], host: b.example",
+        "[a.example:1 weight=3 max_conns=5]",
         "[{ address: a.example:1, disabled: true }]",
         "[{ address: a.example:1, backup: false }]",
     ] {

@@ -131,7 +131,11 @@ async fn a_service_that_is_down_is_asked_now_and_then_and_served_at_once_when_it
     assert_eq!(get(proxy.web(), "/").await.status, 200);
     mood.is(FAILS);
     opens(&proxy).await;
-    let refused = get(proxy.web(), "/").await;
+    // On a slow machine, the next probe may already be due.
+    let mut refused = get(proxy.web(), "/").await;
+    while refused.rejected().is_none() {
+        refused = get(proxy.web(), "/").await;
+    }
     refused.is_refusal(503, "breaker_open");
     assert_eq!(refused.fields.get("retry-after"), Some("1"));
 

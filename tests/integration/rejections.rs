@@ -109,3 +109,26 @@ async fn streams_without_content_eject_only_where_others_have_some() {
     };
     assert_eq!(tokio::join!(ejections(&one), ejections(&control)), (1.0, 0.0));
 }
+
+#[tokio::test]
+async fn a_challenge_for_credentials_in_step_with_round_robin_ejects_nobody() {
+    let both = [(); 2].map(|()| {
+        Upstream::each(|mut peer| async move {
+            while let Some(request) = peer.request().await? {
+                let status = if request.fields.has("authorization") {
+                    200
+                } else {
+                    401
+                };
+                peer.answer(&request, status, "", b"").await?;
+            }
+            Ok(())
+        })
+    });
+    let proxy = proxy(&with("", IN_TURN, &both.each_ref().map(Upstream::address))).await;
+    for fields in ["", "authorization: Bearer a\r\n"].repeat(40) {
+        ask(proxy.web(), "GET", "/", fields, b"").await;
+        sleep(PACE).await;
+    }
+    assert_eq!(both.each_ref().map(Upstream::requests), [40, 40]);
+}

@@ -119,6 +119,6 @@ impl<'a> Shares<'a> {
                 busiest.label
             ));
         }
-        (own.in_flight() > other.in_flight()).then(|| "it has more requests or streams in flight".to_owned())
+        Some("the load balancer has found the others faster or less busy in the last few seconds".to_owned())
     }
 }

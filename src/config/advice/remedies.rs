@@ -225,6 +225,13 @@ fn choices(
             place.root().child("routes"),
             &format!("listeners: {}", listeners(place)),
         )],
+        // The address is fine, and one of the options after it has no translation.
+        "E0306"
+            if place.inside("endpoint").is_some()
+                && place.node.text().is_some_and(|text| text.contains(' ')) =>
+        {
+            Vec::new()
+        }
         // No sample can stand in for a regex.
         "E0307" => Vec::new(),
         // A missing file is mended by creating it, not by another value.

@@ -66,11 +66,6 @@ impl Traits {
         self.marks[LEVELS - 1]
     }
 
-    /// Hash of the method and the first path segment.
-    pub(crate) const fn section(&self) -> u64 {
-        self.marks[0]
-    }
-
     /// Traits that make all calls alike, where they have neither a page nor a caller.
     #[must_use]
     pub fn none() -> Self {

@@ -4,7 +4,7 @@
 //! against an endpoint only if the others serve the same operations at the same time. To find that out, each endpoint keeps a small
 //! sample of its latest responses.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,13 +14,14 @@ use super::{OutlierEvidence, OutlierSettings, Trouble};
 use crate::breaker::Traits;
 use crate::moment::Moment;
 
-const SAMPLES: usize = 32;
+const SAMPLES: usize = 64;
 /// Least time between two samples. It bounds the cost on a busy endpoint, and keeps one burst from filling the sample.
-const APART: Duration = Duration::from_millis(20);
-/// Least number of rejections in an endpoint's sample. One file that is missing is no reason to give up the endpoint's capacity.
-const LEAST: usize = SAMPLES / 4;
-/// An endpoint must reject this many times the share that the others do.
-const TIMES_AS_OFTEN: usize = 4;
+const APART: Duration = Duration::from_millis(10);
+/// Least number of rejections. The balancer can send eight quick errors in a row to one endpoint before it spreads them.
+const LEAST: usize = 9;
+
+/// The words by which `status` recognises this evidence.
+pub(crate) const OTHERS_SERVE: &str = "to requests that the other endpoints serve";
 
 /// What a client got instead of a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -34,28 +35,22 @@ pub enum Rejection {
     NoContent,
 }
 
-/// What makes two requests comparable.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct RequestPattern {
-    /// Hash of the method and the path without its IDs.
-    operation: u32,
-    /// Hash of the method and the first path segment.
-    section: u32,
-}
+/// A hash of what makes two requests comparable: the method, the path without its IDs, and whether they carry credentials.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RequestPattern(u32);
 
 impl RequestPattern {
+    /// Stands for all patterns that do not repeat, such as the titles of articles.
+    const RARE: Self = Self(0);
+
     /// The pattern of a request.
     #[must_use]
-    pub fn of(method: &str, path: &str) -> Self {
-        let traits = Traits::of(method, path, ());
-        Self {
-            operation: traits.page() as u32,
-            section: traits.section() as u32,
-        }
+    pub fn of(method: &str, path: &str, has_credentials: bool) -> Self {
+        Self(Traits::of(method, path, ()).page() as u32 ^ u32::from(has_credentials))
     }
 
-    fn has(self, key: u32) -> bool {
-        [self.operation, self.section].contains(&key)
+    fn or_rare(self, common: &BTreeSet<Self>) -> Self {
+        if common.contains(&self) { self } else { Self::RARE }
     }
 }
 
@@ -70,8 +65,9 @@ struct Sample {
 #[derive(Debug, Clone)]
 pub struct RejectionEvidence {
     latest: Rejection,
-    /// The operations and sections that it has rejected.
-    keys: Vec<u32>,
+    /// The patterns that were not [rare](RequestPattern::RARE), and those that it has mostly rejected.
+    common: BTreeSet<RequestPattern>,
+    rejected: BTreeSet<RequestPattern>,
     own: Tally,
     others: Tally,
 }
@@ -84,10 +80,32 @@ struct Tally {
 
 impl Tally {
     fn of<'a, I: Iterator<Item = &'a Sample>>(samples: I) -> Self {
-        samples.fold(Self::default(), |sum, sample| Self {
-            rejected: sum.rejected + usize::from(sample.rejection.is_some()),
-            total: sum.total + 1,
-        })
+        samples.fold(Self::default(), Self::with)
+    }
+
+    fn by_pattern(samples: &[Sample]) -> BTreeMap<RequestPattern, Self> {
+        let mut all = BTreeMap::<_, Self>::new();
+        for sample in samples {
+            let tally = all.entry(sample.pattern).or_default();
+            *tally = tally.with(sample);
+        }
+        all
+    }
+
+    fn with(self, sample: &Sample) -> Self {
+        Self {
+            rejected: self.rejected + usize::from(sample.rejection.is_some()),
+            total: self.total + 1,
+        }
+    }
+
+    /// True if at least one in `parts` was rejected.
+    const fn reaches_one_in(self, parts: usize) -> bool {
+        self.rejected * parts >= self.total
+    }
+
+    const fn exceeds(self, others: Self, times: usize) -> bool {
+        self.rejected * others.total >= times * others.rejected * self.total
     }
 
     /// The probability of this split if chance had distributed the rejections (Fisher's exact test). Both samples are small, so the
@@ -103,57 +121,79 @@ impl Tally {
     }
 }
 
+/// Finds a sample since which the endpoint has rejected far more of some patterns than the others. Returns its index and both tallies.
+fn stands_out(
+    own: &[Sample],
+    others: &[Sample],
+    counts: impl Fn(RequestPattern) -> bool,
+    improbable: f64,
+) -> Option<(usize, [Tally; 2])> {
+    let others: Vec<_> = others
+        .iter()
+        .filter(|sample| counts(sample.pattern))
+        .copied()
+        .collect();
+    let usual = Tally::of(others.iter());
+    // Where some rejections are normal, this test runs all day, and chance gets many more tries.
+    let improbable = improbable * if usual.rejected == 0 { 100.0 } else { 0.01 };
+    // An endpoint that has recently served such requests must differ more, because shards of unequal size differ too.
+    let times = if own
+        .iter()
+        .any(|sample| counts(sample.pattern) && sample.rejection.is_none())
+    {
+        8
+    } else {
+        4
+    };
+    let mut here = Tally::default();
+    own.iter()
+        .enumerate()
+        .rev()
+        .filter(|(_, first)| counts(first.pattern))
+        .find_map(|(index, first)| {
+            here = here.with(first);
+            // One missing file is no reason to give up an endpoint's capacity.
+            let matters = here.rejected >= LEAST && 4 * here.rejected >= own.len() - index;
+            let there = (matters && here.exceeds(usual, times))
+                .then(|| Tally::of(others.iter().filter(|sample| sample.at >= first.at)))?;
+            (here.exceeds(there, times) && here.chance_beside(there) <= improbable)
+                .then_some((index, [here, there]))
+        })
+}
+
 impl RejectionEvidence {
-    fn find(own: &[Sample], others: &[Sample], improbable: f64) -> Option<Self> {
-        let mut keys = Vec::new();
-        for sample in own.iter().filter(|sample| sample.rejection.is_some()) {
-            let RequestPattern { operation, section } = sample.pattern;
-            let is_rare = own.iter().filter(|other| other.pattern == sample.pattern).count() == 1;
-            let others_have = |key| others.iter().any(|other| other.pattern.has(key));
-            // Paths such as the titles of articles hardly ever repeat, so they are compared by their section.
-            let key = if is_rare && !others_have(operation) {
-                section
-            } else {
-                operation
-            };
-            if !keys.contains(&key) && others_have(key) {
-                keys.push(key);
-            }
+    fn find(mut own: Vec<Sample>, mut others: Vec<Sample>, improbable: f64) -> Option<Self> {
+        let mut all: Vec<_> = own.iter().chain(&others).map(|sample| sample.pattern).collect();
+        all.sort_unstable();
+        let common = all
+            .windows(2)
+            .filter(|pair| pair[0] == pair[1])
+            .map(|pair| pair[0])
+            .collect();
+        for sample in own.iter_mut().chain(&mut others) {
+            sample.pattern = sample.pattern.or_rare(&common);
         }
-        let concerned = |samples: &[Sample]| -> Vec<Sample> {
-            samples
-                .iter()
-                .filter(|sample| keys.iter().any(|key| sample.pattern.has(*key)))
-                .copied()
-                .collect()
-        };
-        // An endpoint that serves an operation which another rejects may have data of its own, as a shard does.
-        let is_served_here = |rejected: &Sample| {
-            own.iter()
-                .any(|sample| sample.rejection.is_none() && sample.pattern == rejected.pattern)
-        };
-        if others
-            .iter()
-            .any(|other| other.rejection.is_some() && is_served_here(other))
-        {
-            return None;
-        }
-        let (own, others) = (concerned(own), concerned(others));
-        let latest = own.iter().rev().find_map(|sample| sample.rejection)?;
-        // The fault may have begun with any of the rejections.
-        let mut periods = own.iter().filter(|first| first.rejection.is_some()).map(|first| {
-            [&own, &others].map(|samples| Tally::of(samples.iter().filter(|sample| sample.at >= first.at)))
+        let (here, elsewhere) = (Tally::by_pattern(&own), Tally::by_pattern(&others));
+        // A shard serves something that the others reject.
+        let is_shard = here.iter().any(|(pattern, here)| {
+            !here.reaches_one_in(2)
+                && elsewhere
+                    .get(pattern)
+                    .is_some_and(|there| there.rejected >= LEAST / 2 && there.reaches_one_in(2))
         });
-        let [own, others] = periods.find(|[own, others]| {
-            own.rejected >= LEAST
-                && own.rejected * others.total >= TIMES_AS_OFTEN * others.rejected * own.total
-                && own.chance_beside(*others) <= improbable
-        })?;
+        let latest = *own.last().filter(|_| !is_shard)?;
+        let is_shared = |pattern| here.contains_key(&pattern) && elsewhere.contains_key(&pattern);
+        let (first, [tally, beside]) = stands_out(&own, &others, is_shared, improbable)
+            .or_else(|| stands_out(&own, &others, |pattern| pattern == latest.pattern, improbable))?;
+        let rejected = Tally::by_pattern(&own[first..])
+            .into_iter()
+            .filter(|(_, tally)| tally.reaches_one_in(2));
         Some(Self {
-            latest,
-            keys,
-            own,
-            others,
+            latest: latest.rejection?,
+            common,
+            rejected: rejected.map(|(pattern, _)| pattern).collect(),
+            own: tally,
+            others: beside,
         })
     }
 
@@ -172,7 +212,7 @@ impl RejectionEvidence {
     /// True for a request like the rejected ones.
     #[must_use]
     pub fn concerns(&self, pattern: RequestPattern) -> bool {
-        self.keys.iter().any(|key| pattern.has(*key))
+        self.rejected.contains(&pattern.or_rare(&self.common))
     }
 
     pub(super) fn summary(&self) -> OutlierEvidence {
@@ -195,7 +235,7 @@ impl fmt::Display for RejectionEvidence {
         let Self { own, others, .. } = self;
         write!(
             f,
-            " to requests that the other endpoints serve ({} of {} sampled requests, against {} of {} elsewhere)",
+            " {OTHERS_SERVE} ({} of {} sampled requests, against {} of {} elsewhere)",
             own.rejected, own.total, others.rejected, others.total
         )
     }
@@ -251,17 +291,25 @@ impl ResponseSample {
             samples.iter().copied().collect()
         };
         let mut theirs: Vec<Sample> = Vec::new();
-        others.for_each(|other| theirs.extend(&other.lock().samples));
-        RejectionEvidence::find(&own, &theirs, settings.improbable).inspect(|_| self.lock().samples.clear())
+        for other in others {
+            let samples = &other.lock().samples;
+            // An endpoint that rejects everything too is no standard, or two broken ones would excuse each other.
+            if Tally::of(samples.iter().rev().take(LEAST)).rejected < LEAST {
+                theirs.extend(samples);
+            }
+        }
+        RejectionEvidence::find(own, theirs, settings.improbable).inspect(|_| self.lock().samples.clear())
     }
 
-    /// True if this endpoint has recently served a request like those that another was ejected for.
+    /// True if this endpoint still gets requests like those that another was ejected for, and serves most of them.
     #[must_use]
     pub fn serves(&self, evidence: &RejectionEvidence) -> bool {
-        self.lock()
-            .samples
+        let samples = &self.lock().samples;
+        let concerned = samples
             .iter()
-            .any(|sample| sample.rejection.is_none() && evidence.concerns(sample.pattern))
+            .rev()
+            .filter(|sample| evidence.concerns(sample.pattern));
+        !Tally::of(concerned.take(2 * LEAST)).reaches_one_in(3)
     }
 
     /// The evidence for which the endpoint is ejected, if it is of this kind.
@@ -303,7 +351,7 @@ mod tests {
             let rejection = is_rejected.then_some(Rejection::Status(404));
             all[index]
                 .record(
-                    RequestPattern::of("GET", &path),
+                    RequestPattern::of("GET", &path, false),
                     rejection,
                     others,
                     &OutlierSettings::default(),
@@ -319,16 +367,16 @@ mod tests {
 
     #[test]
     fn an_endpoint_that_rejects_what_others_serve_is_found_soon() {
-        for (size, most) in [(2, 12), (3, 9), (8, 8)] {
+        for size in [2, 3, 8] {
             let is_broken = |index, number| index == 0 && number > 500;
             let ids = rejected_until_found(size, |index, number, _| {
                 (format!("/items/{number}"), is_broken(index, number))
             });
             let titles = rejected_until_found(size, |index, number, rng| {
-                (format!("/wiki/{}", word(rng)), is_broken(index, number))
+                (format!("/{}", word(rng)), is_broken(index, number))
             });
             assert!(
-                ids.is_some_and(|count| count <= most) && titles == ids,
+                ids.is_some_and(|count| count <= 10) && titles == ids,
                 "{size}: {ids:?}, {titles:?}"
             );
         }
@@ -340,13 +388,19 @@ mod tests {
             one_operation.is_some_and(|count| count <= 15),
             "{one_operation:?}"
         );
-        assert!(
-            rejected_until_found(3, |index, _, rng| (
-                "/items/1".into(),
-                index == 0 || rng.chance(0.1)
-            ))
-            .is_some()
-        );
+        for (size, broken, operations, most) in [(2, 1, 1, 25), (3, 1, 1, 20), (4, 2, 1, 20), (2, 1, 2, 30)] {
+            let amid_others = rejected_until_found(size, |index, _, rng| {
+                let operation = rng.below(operations);
+                (
+                    format!("/v{operation}/1"),
+                    (index < broken && operation == 0) || rng.chance(0.05),
+                )
+            });
+            assert!(
+                amid_others.is_some_and(|count| count <= most),
+                "{broken} of {size}: {amid_others:?}"
+            );
+        }
     }
 
     #[test]
@@ -377,6 +431,8 @@ mod tests {
                 rejected_until_found(size, |_, number, _| ("/items/1".into(), number / 300 % 2 == 1)),
                 None
             );
+            let many = |_, _, rng: &mut Prng| (format!("/v{}", rng.below(40)), rng.chance(0.15));
+            assert_eq!(rejected_until_found(size, many), None);
             let shards = |index, _, rng: &mut Prng| {
                 let owner = rng.below(size as u32) as usize;
                 (format!("/table{owner}/1"), owner != index)

@@ -8,6 +8,7 @@ use super::loss::{FailureKind, Loss};
 use super::silence;
 use super::words::{counted, listed, span};
 use crate::breaker::BreakerState;
+use crate::outlier::OTHERS_SERVE;
 use crate::reason::{Reason, TerminatedBy};
 
 /// Cause of failures that nothing more specific explains.
@@ -430,6 +431,17 @@ fn advice(cluster: &ClusterFacts) -> String {
         ),
         false if cluster.troubled.iter().any(|endpoint| endpoint.connects_late) => {
             advice_against(FailureKind::Lost(Loss::Ended(Reason::ConnectTimeout)), subject)
+        }
+        false
+            if cluster
+                .troubled
+                .iter()
+                .any(|endpoint| endpoint.trouble.contains(OTHERS_SERVE)) =>
+        {
+            format!(
+                "Look at the log of {subject}, and compare versions, configuration and secrets with the healthy endpoints. Traffic \
+             returns automatically once these requests are served."
+            )
         }
         false if cluster.is_in_panic && cluster.succeeds => {
             format!(

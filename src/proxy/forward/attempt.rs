@@ -241,6 +241,7 @@ pub(crate) async fn attempt(
                     return Err(failed.after(took));
                 }
                 heard(cx, cluster, &mut rest.attempt, &mut head, translated.as_deref());
+                rest.attempt.sample(cx, request.headers);
                 return Ok(UpstreamResponse { head, rest, took });
             }
             Ok(Err(error)) => {

@@ -15,12 +15,11 @@ use crate::request::cx::RequestCx;
 
 impl AttemptGuard {
     /// Teaches the cluster how long a response has taken.
-    pub(crate) fn remember_page(&mut self, cx: &RequestCx, now: Moment) {
+    pub(crate) fn remember_page(&self, cx: &RequestCx, now: Moment) {
         let Some(took) = self.rtt else { return };
         cx.note_response(&self.cluster, self.ending, took, now);
         if self.ending == Ending::Answered {
             self.cluster.state.pages.record(|| cx.page(), took, now);
-            self.sample(cx, now);
         }
     }
 

@@ -1,22 +1,29 @@
 //! Connects an attempt to the comparison of [rejections](bellwether_core::outlier::Rejection).
 
+use bellwether_core::AttemptOutcome;
 use bellwether_core::blame::{Ending, LEAST_PATIENCE};
 use bellwether_core::outlier::{Choice, Rejection, RequestPattern};
 use bellwether_core::written::Key;
-use bellwether_core::{AttemptOutcome, Moment};
+use bellwether_headers::Headers;
 
 use super::AttemptGuard;
 use crate::request::cx::RequestCx;
 
 impl AttemptGuard {
     /// Decides whether this response is compared. Endpoints that a key has chosen get different requests, so theirs are not.
-    pub(super) fn sample(&mut self, cx: &RequestCx, now: Moment) {
+    #[inline]
+    pub(crate) fn sample(&mut self, cx: &RequestCx, request: &Headers) {
+        let now = self.worker.tools.wheel.recent();
         if self.is_probe()
             || (self.choice == Choice::Balanced
                 && !self.has_failed_before
                 && self.cluster.samples_response(self.index, now))
         {
-            self.pattern = Some(RequestPattern::of(cx.method.as_str(), cx.uri.path()));
+            self.pattern = Some(RequestPattern::of(
+                cx.method.as_str(),
+                cx.uri.path(),
+                request.contains_key(http::header::AUTHORIZATION),
+            ));
         }
     }
 
