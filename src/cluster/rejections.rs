@@ -17,9 +17,9 @@ impl Endpoint {
         Some(self.stats.as_ref()?.responses())
     }
 
-    /// The rejections for which the endpoint is ejected, if that is the reason.
+    /// The rejections for which the endpoint is ejected, or for which only the cap has kept it in rotation.
     pub fn rejections(&self) -> Option<RejectionEvidence> {
-        self.responses()?.ejected_for()
+        self.responses()?.evidence()
     }
 }
 

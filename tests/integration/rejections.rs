@@ -132,3 +132,31 @@ async fn a_challenge_for_credentials_in_step_with_round_robin_ejects_nobody() {
     }
     assert_eq!(both.each_ref().map(Upstream::requests), [40, 40]);
 }
+
+#[tokio::test]
+async fn a_majority_that_serves_nothing_is_ejected_or_else_reported() {
+    let all = [
+        Upstream::answers(404, ""),
+        Upstream::answers(404, ""),
+        Upstream::named("good"),
+    ];
+    for (keys, words) in [
+        ("", "2 of 3 endpoints are out of rotation"),
+        (
+            "    outlier_detection: { max_ejection_percent: 50% }\n",
+            "Still uses an endpoint that rejects",
+        ),
+    ] {
+        let proxy = proxy(&with(
+            "",
+            &format!("{IN_TURN}{keys}"),
+            &all.each_ref().map(Upstream::address),
+        ))
+        .await;
+        eventually_async(words, || async {
+            get(proxy.web(), "/").await;
+            status_has(&proxy, words).await
+        })
+        .await;
+    }
+}

@@ -215,6 +215,12 @@ fn ignored_heartbeats(endpoint: &Endpoint) -> Option<String> {
     Some(in_words(source, &ground, None))
 }
 
+/// Rejections of an endpoint that stays in rotation because too many others are ejected. New evidence takes a while to gather.
+fn ignored_rejections(endpoint: &Endpoint, now: Moment) -> Option<String> {
+    let evidence = endpoint.rejections()?;
+    (now.since(evidence.at()) < 2 * RECENT).then(|| evidence.to_string())
+}
+
 /// True if failures have opened a breaker of the endpoint.
 fn is_shut(endpoint: &Endpoint) -> bool {
     let mut enforced = endpoint
@@ -279,6 +285,7 @@ fn trouble(
     } else if let Some(trouble) = hang
         .map(|hang| hang.words())
         .or_else(|| ignored_heartbeats(endpoint))
+        .or_else(|| ignored_rejections(endpoint, now))
     {
         (trouble, None, false)
     } else {

@@ -184,7 +184,12 @@ impl Databases {
                 Succession::Settled
             } else if self.settings.has_patroni || self.leadership.settings.registry {
                 Succession::Managed
-            } else if self.servers.len() > 1 {
+            } else if self
+                .servers
+                .values()
+                .filter_map(Server::current)
+                .any(|report| !report.is_primary)
+            {
                 Succession::Manual
             } else {
                 Succession::Impossible

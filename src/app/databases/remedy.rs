@@ -12,7 +12,7 @@ pub(super) enum Succession {
     Managed,
     /// The proxy knows of nothing that would promote a replica.
     Manual,
-    /// There is no other server.
+    /// No replica is running.
     Impossible,
 }
 

@@ -222,7 +222,10 @@ impl OutlierDetector {
         let _alone = self.lock();
         let member = members.get(index).filter(|member| !member.ejection.is_out())?;
         let verdict = rule(settings, members, index, evidence.summary(), score, now, rng)?;
-        if matches!(verdict.ruling, EjectionDecision::Ejected(_)) {
+        if matches!(
+            verdict.ruling,
+            EjectionDecision::Ejected(_) | EjectionDecision::Withheld(Withheld::Cap)
+        ) {
             member.stats.responses().restart(Some(evidence.clone()));
         }
         Some(verdict)

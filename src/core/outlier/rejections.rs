@@ -70,6 +70,9 @@ pub struct RejectionEvidence {
     rejected: BTreeSet<RequestPattern>,
     own: Tally,
     others: Tally,
+    /// It has served no request at all meanwhile, so keeping it in rotation helps nobody.
+    serves_nothing: bool,
+    at: Moment,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -194,6 +197,8 @@ impl RejectionEvidence {
             rejected: rejected.map(|(pattern, _)| pattern).collect(),
             own: tally,
             others: beside,
+            serves_nothing: own[first..].iter().all(|sample| sample.rejection.is_some()),
+            at: latest.at,
         })
     }
 
@@ -215,12 +220,27 @@ impl RejectionEvidence {
         self.rejected.contains(&pattern.or_rare(&self.common))
     }
 
+    /// The time at which it was found.
+    #[must_use]
+    pub const fn at(&self) -> Moment {
+        self.at
+    }
+
     pub(super) fn summary(&self) -> OutlierEvidence {
-        OutlierEvidence::PartlyUnserved {
-            trouble: Trouble::Failure,
-            count: self.own.rejected as u32,
-            total: self.own.total as u32,
-            others: self.others.rejected as f64 / self.others.total as f64,
+        let (trouble, count, total) = (Trouble::Failure, self.own.rejected as u32, self.own.total as u32);
+        let others = self.others.rejected as f64 / self.others.total as f64;
+        match self.serves_nothing {
+            true => OutlierEvidence::Unserved {
+                trouble,
+                count,
+                others,
+            },
+            false => OutlierEvidence::PartlyUnserved {
+                trouble,
+                count,
+                total,
+                others,
+            },
         }
     }
 }
@@ -252,7 +272,7 @@ pub struct ResponseSample {
 #[derive(Debug, Default)]
 struct Kept {
     samples: VecDeque<Sample>,
-    ejected_for: Option<Box<RejectionEvidence>>,
+    evidence: Option<Box<RejectionEvidence>>,
 }
 
 impl ResponseSample {
@@ -312,16 +332,16 @@ impl ResponseSample {
         !Tally::of(concerned.take(2 * LEAST)).reaches_one_in(3)
     }
 
-    /// The evidence for which the endpoint is ejected, if it is of this kind.
+    /// The evidence for which the endpoint is ejected, or would have been if the cap had allowed that.
     #[must_use]
-    pub fn ejected_for(&self) -> Option<RejectionEvidence> {
-        self.lock().ejected_for.as_deref().cloned()
+    pub fn evidence(&self) -> Option<RejectionEvidence> {
+        self.lock().evidence.as_deref().cloned()
     }
 
-    pub(super) fn restart(&self, ejected_for: Option<RejectionEvidence>) {
+    pub(super) fn restart(&self, evidence: Option<RejectionEvidence>) {
         *self.lock() = Kept {
             samples: VecDeque::new(),
-            ejected_for: ejected_for.map(Box::new),
+            evidence: evidence.map(Box::new),
         };
     }
 

@@ -248,7 +248,8 @@ impl<'a> GroupReview<'a> {
                 })
                 .you("Check that the member, and its agent if it has one, is running and can be reached from this machine."),
             Trouble::ClaimsToLead => new("stale_leader", "still claims to be the leader")
-                .why("Another member is the leader now. Writes that bypass the proxy and reach this member can be lost.")
+                .why("Another member is the leader now. This one may have the only copy of the last writes from before the \
+                    proxy noticed the change, and of any that bypass the proxy.")
                 .you("Stop this member, and save any writes that only it has before you make it a replica of the current leader."),
             Trouble::Stopped(time) => new("replica_stopped", "has stopped replicating")
                 .why(format!("This replica is missing writes from the leader, and its replication \

@@ -350,6 +350,8 @@ pub(super) fn endpoints_out(cluster: &ClusterFacts) -> Option<Finding> {
             Impact::Waiting,
             "Still sends requests to an endpoint that hangs, where they wait until they time out.".to_owned(),
         ),
+        false if troubled.iter().any(|endpoint| endpoint.out_since.is_none() && endpoint.trouble.contains(OTHERS_SERVE)) => (
+        Impact::Refusing, "Still uses an endpoint that rejects requests, because `max_ejection_percent` allows no more ejections.".to_owned()),
         false => (Impact::Covered, does),
     };
     let mut finding = Finding::new("endpoints_out", name, impact, share_out(cluster, &troubled))

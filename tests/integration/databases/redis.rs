@@ -172,7 +172,7 @@ async fn readiness_waits_for_the_sentinels_although_all_servers_have_answered() 
 
 #[tokio::test]
 async fn a_dead_primary_is_one_problem_whose_advice_keeps_the_data() {
-    let ([mut primary, replica], [a, b]) = pair().await;
+    let ([mut primary, mut replica], [a, b]) = pair().await;
     let site = Site::new(&[("a", a), ("b", b)]);
     let proxy = proxy(&site.config(EVENTUAL, "preset: redis")).await;
     assert_eq!(write(&proxy, "").await.text(), "a");
@@ -194,4 +194,14 @@ async fn a_dead_primary_is_one_problem_whose_advice_keeps_the_data() {
     assert_eq!(write(&proxy, "").await.text(), "b");
     only_advice_is("as a replica").await;
     assert!(replica.ask(&["get", "order"]).contains("paid"));
+
+    // With no replica left to promote, only the last primary can end the outage.
+    replica.kill();
+    eventually_async("the advice changes", || async {
+        let overview = proxy.admin_get("/api/v1/overview").await.json();
+        overview["problems"]["leader/app"]["you"]
+            .to_string()
+            .contains("Start the database")
+    })
+    .await;
 }
