@@ -65,7 +65,7 @@ struct Sample {
 #[derive(Debug, Clone)]
 pub struct RejectionEvidence {
     latest: Rejection,
-    /// The patterns that were not [rare](RequestPattern::RARE), and those that it has mostly rejected.
+    /// The patterns that were not [rare](RequestPattern::RARE), and those that it has often rejected.
     common: BTreeSet<RequestPattern>,
     rejected: BTreeSet<RequestPattern>,
     own: Tally,
@@ -155,6 +155,8 @@ fn stands_out(
         .filter(|(_, first)| counts(first.pattern))
         .find_map(|(index, first)| {
             here = here.with(first);
+            // What the others served before the first rejection does not show that they would serve these requests.
+            first.rejection?;
             // One missing file is no reason to give up an endpoint's capacity.
             let matters = here.rejected >= LEAST && 4 * here.rejected >= own.len() - index;
             let there = (matters && here.exceeds(usual, times))
@@ -190,7 +192,7 @@ impl RejectionEvidence {
             .or_else(|| stands_out(&own, &others, |pattern| pattern == latest.pattern, improbable))?;
         let rejected = Tally::by_pattern(&own[first..])
             .into_iter()
-            .filter(|(_, tally)| tally.reaches_one_in(2));
+            .filter(|(_, tally)| tally.reaches_one_in(4));
         Some(Self {
             latest: latest.rejection?,
             common,
@@ -421,6 +423,32 @@ mod tests {
                 "{broken} of {size}: {amid_others:?}"
             );
         }
+    }
+
+    #[test]
+    fn a_run_of_rejections_counts_only_once_the_others_have_served_since() {
+        let [own, other] = [(); 2].map(|()| ResponseSample::default());
+        let (pattern, mut now) = (RequestPattern::of("GET", "/", false), Moment::ZERO);
+        let mut record = |at: &ResponseSample, rejection: Option<Rejection>| {
+            now = now.plus(APART);
+            at.record(
+                pattern,
+                rejection,
+                std::iter::once(&other),
+                &OutlierSettings::default(),
+                now,
+            )
+        };
+        let missing = Some(Rejection::Status(404));
+        assert!(
+            [&own, &other]
+                .repeat(40)
+                .into_iter()
+                .all(|at| record(at, None).is_none())
+        );
+        assert!((0..20).all(|_| record(&own, missing).is_none()));
+        assert!((0..5).all(|_| record(&other, None).is_none()));
+        assert!(record(&own, missing).is_some_and(|evidence| evidence.is_total() && other.serves(&evidence)));
     }
 
     #[test]
