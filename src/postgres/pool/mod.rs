@@ -143,17 +143,6 @@ impl<C> Pool<C> {
 
     /// None if the session has to wait. It is woken to [fetch](Self::fetch) its grant.
     pub fn ask(&mut self, wish: Wish, now: Duration, waker: &Waker) -> Option<Grant<C>> {
-        self.ask_preferring(wish, now, waker, |_| false)
-    }
-
-    /// The same, but of the connections that others have left free it takes one that `is_alike`, which is cheaper to hand over.
-    pub fn ask_preferring(
-        &mut self,
-        wish: Wish,
-        now: Duration,
-        waker: &Waker,
-        is_alike: impl Fn(&C) -> bool,
-    ) -> Option<Grant<C>> {
         let has_room = self.has_room();
         let own = self
             .free
@@ -168,12 +157,7 @@ impl<C> Pool<C> {
             .or_else(|| {
                 // While the pool can grow, every session keeps its own.
                 let may_take = !has_room || self.is_capped();
-                let fits = |free: &Free<C>| may_take && wish.fits(free);
-                (self
-                    .free
-                    .iter()
-                    .position(|free| fits(free) && is_alike(&free.connection)))
-                .or_else(|| self.free.iter().position(fits))
+                self.free.iter().position(|free| may_take && wish.fits(free))
             })
             .or((!has_room).then_some(0));
         let free = chosen.and_then(|index| self.free.remove(index));

@@ -70,8 +70,6 @@ pub(super) struct Pooled {
     is_anonymous: bool,
     /// Hashes of its startup packet, and of all that makes logins differ; none until a session has had it.
     kind: Option<(u64, u64)>,
-    /// The kind that a login with all the parameters of its last session would have.
-    last_client: u64,
     pub(super) process: u32,
     pub(super) opened: Moment,
     /// The one whose runtime gets the events of the socket.
@@ -299,7 +297,6 @@ impl ConnectionCx {
             backend: Backend::new(login.greeting, is_anonymous),
             is_anonymous,
             kind: None,
-            last_client: 0,
             opened: self.worker.tools.wheel.now(),
             worker: self.worker.id,
             held: held.for_all_workers(),

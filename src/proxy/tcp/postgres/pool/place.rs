@@ -66,13 +66,7 @@ impl Place {
     ) -> Poll<PostgresLoan> {
         let wish = kinds.map_or(Wish::login(self.id), |kinds| Wish::transaction(self.id, kinds));
         let grant = match self.state {
-            State::Away => self
-                .pool
-                .state
-                .lock()
-                .ask_preferring(wish, time(since), task.waker(), |free| {
-                    kinds.is_some_and(|[own, _]| own == free.last_client)
-                }),
+            State::Away => self.pool.state.lock().ask(wish, time(since), task.waker()),
             State::Waiting => self.pool.state.lock().fetch_for(wish),
             State::Counted | State::Outside => return Poll::Ready(PostgresLoan::Opened),
         };

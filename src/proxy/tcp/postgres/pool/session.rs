@@ -305,7 +305,6 @@ impl Driver {
         let pooled = place.connection.as_mut()?;
         let packet = pooling.packets[usize::from(pooled.is_anonymous)];
         pooled.kind.get_or_insert((packet, packet ^ circumstances));
-        pooled.last_client = pooling.packets[0] ^ circumstances;
         pooling.end_wait(Some(loan));
         let backend = std::mem::take(&mut pooled.backend);
         self.session.borrow(role, backend, loan == PostgresLoan::Own);
