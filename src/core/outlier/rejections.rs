@@ -187,7 +187,11 @@ impl RejectionEvidence {
                     .is_some_and(|there| there.rejected >= LEAST / 2 && there.reaches_one_in(2))
         });
         let latest = *own.last().filter(|_| !is_shard)?;
-        let is_shared = |pattern| here.contains_key(&pattern) && elsewhere.contains_key(&pattern);
+        // A request that no endpoint serves, such as one without credentials, says nothing about the one that happens to get it.
+        let is_shared = |pattern| {
+            (here.get(&pattern).zip(elsewhere.get(&pattern)))
+                .is_some_and(|(here, there)| here.rejected + there.rejected < here.total + there.total)
+        };
         let (first, [tally, beside]) = stands_out(&own, &others, is_shared, improbable)
             .or_else(|| stands_out(&own, &others, |pattern| pattern == latest.pattern, improbable))?;
         let rejected = Tally::by_pattern(&own[first..])
@@ -449,6 +453,15 @@ mod tests {
         assert!((0..20).all(|_| record(&own, missing).is_none()));
         assert!((0..5).all(|_| record(&other, None).is_none()));
         assert!(record(&own, missing).is_some_and(|evidence| evidence.is_total() && other.serves(&evidence)));
+    }
+
+    #[test]
+    fn challenges_that_move_to_the_other_endpoint_are_no_evidence() {
+        let found = rejected_until_found(2, |index, number, _| match index == number / 300 % 2 {
+            true => ("/challenge".into(), true),
+            false => ("/page".into(), false),
+        });
+        assert_eq!(found, None);
     }
 
     #[test]
