@@ -167,7 +167,9 @@ def judge_status(day: Day, cell: Cell, proxied: list[Operation], direct: list[Op
         for at, overview in proxy.overviews:
             has_queued = any(each.began <= at <= each.ended + MEMORY for each in proxied if each.ended - each.began > POOL_WAIT)
             explained = ["postgres_pool_wait"] if has_queued else []
-            if alarms(overview, *explained) and not any(began <= at <= ended + MEMORY for began, ended in reasons):
+            # Users pause between operations, so `status` can know of an outage first. The next write shows whether it was right.
+            following = min((each.began for each in own if each.kind == "write" and each.began >= at), default=at)
+            if alarms(overview, *explained) and not any(began <= following and at <= ended + MEMORY for began, ended in reasons):
                 cell.fault("status", f"proxy {number} said {overview['headline']!r} while users were well")
                 break
 
