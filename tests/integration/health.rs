@@ -698,7 +698,8 @@ async fn scenario_17_an_endpoint_that_returns_takes_its_share_slowly() {
     }
 }
 
-/// Lets a process run for a twentieth of the time.
+/// Pauses a process for long enough to make its timers late. In between it must get enough time to serve a row of requests, even
+/// on a busy machine.
 struct Starved {
     stop: Arc<AtomicBool>,
     thread: Option<std::thread::JoinHandle<()>>,
@@ -712,9 +713,9 @@ impl Starved {
         let thread = std::thread::spawn(move || {
             while !stopped.load(Ordering::SeqCst) {
                 kill_process(pid, Signal::STOP).expect("our own child");
-                std::thread::sleep(Duration::from_millis(190));
+                std::thread::sleep(Duration::from_millis(400));
                 kill_process(pid, Signal::CONT).expect("our own child");
-                std::thread::sleep(Duration::from_millis(10));
+                std::thread::sleep(Duration::from_millis(600));
             }
         });
         Self {
@@ -749,9 +750,12 @@ async fn scenario_15_a_starved_proxy_ejects_nobody_until_it_is_well_again() {
     .await;
     // An unwell proxy forgets the failures each second, so no fixed number of requests is enough.
     eventually_async("a finding", || async {
-        for _ in 0..20 {
-            get(proxy.web(), "/").await;
-        }
+        let client = || async {
+            for _ in 0..10 {
+                get(proxy.web(), "/").await;
+            }
+        };
+        tokio::join!(client(), client(), client(), client());
         proxy.metrics().await.sum("bellwether_ejections_total", &[]) >= 1.0
     })
     .await;
