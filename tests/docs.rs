@@ -389,28 +389,36 @@ fn every_metric_is_documented() {
 fn every_reason_is_documented() {
     let mut expected = String::from(
         "# Reason words\n\n\
-         Find out why the proxy has ended a request, and whether you can send it again. For example, a 503 with\n\
-         `x-bellwether-rejected: breaker_open` was refused by a circuit breaker, and no service has executed it.\n\n\
-         When the proxy ends a request by itself, it gives one of the reasons below: in the header `x-bellwether-rejected` and\n\
-         the body of the response, in the field `reason` of the access log, and in the label `reason` of\n\
-         `bellwether_request_rejections_total`. It is never added to the response of a service.\n\n\
-         The status tells what happened: 503, no service can have executed the request; 502, the connection to a service\n\
-         broke; 504, a time limit was reached; 4xx, the client made a mistake. \"Envoy\" is the closest flag in Envoy's access\n\
-         log. `internal` is for a file or a buffer that cannot be read. `max_duration` has 408 if the proxy was waiting for the request body.\n\n\
-         In response to a write (a method that is not safe, RFC 9110 section 9.2.1) the header `x-bellwether-outcome` tells\n\
-         whether it can be sent again:\n\n\
-         | outcome | meaning | send it again? |\n|---|---|---|\n\
-         | `not-executed` | no service can have seen it | yes |\n\
-         | `refused` | a service refused it without executing it | yes |\n\
-         | `undone` | its [transaction](transactions.md#what-clients-see) was undone | yes |\n\
-         | `unknown` | a service may have executed it | check first |\n\
-         | `executed-unreplicated` | it was executed, but [too few replicas](leadership.md#what-is-promised-of-writes) have it | check later |\n\
-         | `executed-by-stale-leader` | a former leader executed it, and it may get lost | check later; treat it as lost until found |\n\n\
-         A 409 or 412 for a write that was sent twice is `unknown` as well, because the conflict may come from the first attempt.\n\
-         There is no outcome for input that is not a valid request, nor for a response that breaks off after it has begun.\n\n\
-         Every response of the proxy itself has `x-request-id`. To add it to the responses of services, set\n\
-         `response_headers: { set: { x-request-id: \"{request_id}\" } }` on the route.\n\n\
-         | word | status | gRPC | ended by | Envoy | what the client reads |\n|---|---|---|---|---|---|\n",
+         When Bellwether rejects or ends a request itself, it reports why with a short error code, called a *reason word*. This\n\
+         page lists them, and explains when a client can safely retry. For example, a 503 with the header\n\
+         `x-bellwether-rejected: breaker_open` was rejected by a circuit breaker, so no service has executed it.\n\n\
+         The same word appears in the `x-bellwether-rejected` header, in the response body, in the `reason` field of the access\n\
+         log, and in the `reason` label of `bellwether_request_rejections_total`. The proxy never adds it to a response from\n\
+         your service, so the header also tells you where an error came from.\n\n\
+         The proxy's own responses carry an `x-request-id`, with which you can find the request in the access log. To add it to\n\
+         your service's responses too, set `response_headers: { set: { x-request-id: \"{request_id}\" } }` on the route.\n\n\
+         ## Whether a request can be retried\n\n\
+         The status of an error from the proxy gives a first indication. 503 means that no service can have executed the\n\
+         request, 502 that the exchange with a service failed, 504 that a timeout expired, and 4xx that the problem lies with\n\
+         the client or its request.\n\n\
+         Retrying a write could execute it twice. So for methods that are not safe (RFC 9110, section 9.2.1), such as POST and\n\
+         DELETE, the header `x-bellwether-outcome` says what happened:\n\n\
+         | Outcome | Meaning | Safe to retry? |\n\
+         |---|---|---|\n\
+         | `not-executed` | The write never reached a service. | Yes. |\n\
+         | `refused` | A service refused the write without executing it. | Yes. |\n\
+         | `undone` | Its [transaction](transactions.md#what-clients-see) was rolled back. | Yes. |\n\
+         | `unknown` | A service may have executed the write. | Check first whether it took effect. |\n\
+         | `executed-unreplicated` | The write was executed, but [too few replicas](leadership.md#what-is-promised-of-writes) confirmed it in time. | Check later whether it has survived. |\n\
+         | `executed-by-stale-leader` | A former leader executed the write, so the new leader may not have it. | Check later, and treat it as lost until you find it. |\n\n\
+         If the proxy has retried a write and the service responds with 409 or 412, the outcome is also `unknown`, because the\n\
+         first attempt may have caused the conflict. The header is absent if the request was not valid HTTP, or if the response\n\
+         broke off after it had begun.\n\n\
+         ## All reasons\n\n\
+         The table gives the HTTP status and the gRPC status code for each reason. \"Ended by\" is the `terminated_by` field of\n\
+         the access log, and \"Envoy\" is the closest of Envoy's response flags.\n\n\
+         | Reason | Status | gRPC | Ended by | Envoy | Message to the client |\n\
+         |---|---|---|---|---|---|\n",
     );
     for reason in Reason::ALL {
         writeln!(
@@ -426,14 +434,30 @@ fn every_reason_is_documented() {
         .expect("text can be written");
     }
     expected.push_str(
-        "\n## Invalid responses\n\n\
-         A response that two parsers could read differently gets `upstream_protocol`, although a browser may accept it and the\n\
-         service logs a success. `bellwether status` names the fault, and so does the log, once a minute for each endpoint:\n\n\
+        "\nSome of these need more explanation than their message gives:\n\n\
+         - `overflow`, `queue_full` and `queue_timeout` come from [concurrency limits](resilience.md#concurrency-limits-and-queues), \
+           and `overload` from [load shedding](overload.md).\n\
+         - `fleet_unavailable` means that the Redis which the proxies share is unreachable, and `fleet.on_loss` is `reject`.\n\
+         - `max_duration` has the status 408 instead if the proxy was still waiting for the request body.\n\
+         - `client_closed` is only recorded in logs and metrics, because the client is no longer there to receive it.\n\
+         - `misdirected` means that the client sent the request on a TLS connection that it had opened for another host.\n\
+         - `leader_conflict` indicates [split brain](leadership.md#split-brain). `epoch_regression` means that the leader's election \
+           number is [lower than one seen before](leadership.md#when-the-epoch-goes-back), for example after a restore from backup.\n\
+         - `staleness_unknown` and `behind` mean that no replica is known to be fresh enough for the route's \
+           [consistency level](leadership.md#choosing-a-level).\n\
+         - `isolated` means that the proxy cannot reach the servers or the registry that would tell it who the leader is.\n\
+         - `no_quorum` and `copies_unavailable` come from [write replication](replication.md). The first means that no majority of \
+           the endpoints responded, and the second that the proxy cannot save undelivered writes to disk.\n\
+         - `internal` usually means that the proxy could not read a static file or a buffered body.\n\n\
+         ## Invalid responses\n\n\
+         If two HTTP parsers could interpret a service's response differently, the proxy rejects it with `upstream_protocol`. This\n\
+         can be surprising, because a browser may accept the same response, and the service logs a success. `bellwether status`\n\
+         says what is wrong with it, and so does the proxy's log, once a minute for each endpoint:\n\n\
          ```text\n\
          bad_name: a field name is not a token, in line 3, header `X Powered By`\n\
          ```\n\n\
-         Only the status line, header names, `content-length` and `transfer-encoding` are quoted, because other values may be\n\
-         secret. Of an HTTP/2 response only the kind of fault is known.\n",
+         The message quotes only the status line, header names, and the values of `content-length` and `transfer-encoding`, because\n\
+         other values may be secret. For an HTTP/2 response, it gives only the kind of error.\n",
     );
     let path = root().join("docs/reasons.md");
     if std::env::var_os("BLESS").is_some() {

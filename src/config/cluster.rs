@@ -62,57 +62,57 @@ words! {
 }
 
 object! {
-    /// A named set of equivalent endpoints.
+    /// A cluster is a group of backend servers, called endpoints, that provide the same service. Other proxies call it an upstream or a backend.
     Cluster = "cluster" {
-        /// exactly one of endpoints, discovery
+        /// A fixed list of the cluster's servers. Set either this or `discovery`.
         endpoints: Option<Sp<List<Endpoint>>> = none;
-        /// source of the endpoints
+        /// Finds the endpoints dynamically, through DNS, a file, an HTTP API, Kubernetes or Consul.
         discovery: Option<Sp<Arc<Discovery>>> = none;
-        /// in a `mesh`: treats the cluster as that of a followed Service
+        /// In a `mesh`, makes this the cluster for a Kubernetes Service, in place of the one that the sidecar would create automatically.
         service: Option<Sp<Arc<super::mesh::ClusterService>>> = none;
-        /// name servers for the names of endpoints and of `leader.dns`: `10.0.0.2` or `127.0.0.1:8600`
+        /// The DNS servers that resolve the endpoints' names and `leader.dns`, such as `10.0.0.2` or `127.0.0.1:8600`.
         resolvers: Option<Sp<Many<NameServer>>> = none as "those of the system";
-        /// the proxy is not ready until the endpoints have been found once
+        /// Whether a starting proxy waits for this cluster's endpoints to be discovered before it reports itself as ready.
         delays_readiness: Sp<bool> = "true";
-        /// choice of the endpoint for a request
+        /// How an endpoint is chosen for each request.
         load_balancing: Sp<LoadBalancing> = "peak_ewma";
-        /// keeps each client at one endpoint, with a cookie
+        /// Turns on sticky sessions, which use a cookie to keep sending each client to the same endpoint.
         sticky: Sp<Option<Arc<Sticky>>> = "off";
-        /// auto: what ALPN selects with tls, else http1; gRPC calls get HTTP/2 from endpoints that speak it
+        /// The HTTP version for connections to endpoints. `auto` negotiates it by ALPN with `tls`, and otherwise uses HTTP/1.1, except that gRPC calls use HTTP/2 if the endpoint supports it.
         protocol: Sp<UpstreamProtocol> = "auto";
-        /// `true` = verify with system roots, name = host
+        /// Encrypts connections to endpoints. `true` verifies each endpoint's host name against the system's root certificates.
         tls: Sp<Option<Arc<ClusterTls>>> = "off";
-        /// calls endpoints with the label `sidecar: NAMESPACE/ACCOUNT` through their sidecars, in the mutual TLS of a mesh; needs `identity`
+        /// Uses the mesh's mutual TLS to call endpoints that have the label `sidecar: NAMESPACE/ACCOUNT` through their sidecars. It requires `identity`.
         sidecars: Option<Sp<bool>> = none as "false";
-        /// sent to endpoints; on the proxy's own connections, as for checks, it says LOCAL (v1: UNKNOWN)
+        /// Sends the client's address to endpoints in a PROXY protocol header. The proxy's own connections, such as health checks, send LOCAL (UNKNOWN in v1).
         proxy_protocol: Sp<ProxyProtocolOut> = "off";
-        /// a string is the path
+        /// Probes each endpoint regularly, and removes those that fail from rotation. A string is the HTTP path to request.
         health_check: Sp<Option<Arc<HealthCheck>>> = "off";
-        /// detects endpoints that have gone silent
+        /// Removes an endpoint from rotation when it stops showing signs of life.
         heartbeat: Option<Sp<Option<Arc<Heartbeat>>>> = none as "off; on with `leader`, unless that logs in at the endpoints";
-        /// ejects endpoints that do worse than the others
+        /// Watches the results of real requests, and temporarily ejects endpoints that do worse than the others.
         outlier_detection: Sp<Option<Arc<OutlierDetection>>> = "{}" as "on";
-        /// behaviour when too few endpoints are available. Unless it is written, a standby gets no writes
+        /// Whether unhealthy endpoints are used as a last resort when too few healthy ones are left. Unless you set this explicitly, an endpoint that looks like a database standby gets no writes.
         panic: Sp<Option<Panic>> = "{}" as "on, 0%";
-        /// gradual start of new and recovered endpoints
+        /// The time over which a new or recovered endpoint ramps up to its full share of the traffic.
         slow_start: Sp<Option<Duration>> = "10s";
-        /// time to establish a connection. auto = 1s, and up to 30s while the endpoint accepts other connections; then 5s for TLS
+        /// The time limit for connecting to an endpoint, including the TLS handshake. `auto` allows 1 s, or up to 30 s while a busy endpoint is still accepting other connections, plus 5 s for TLS.
         connect_timeout: Sp<WordOr<Auto, Duration>> = "auto" in (1, u32::MAX);
-        /// connections to endpoints
+        /// How connections to endpoints are limited, reused and kept alive.
         connection_pool: Sp<Arc<ConnectionPool>> = "{}";
-        /// limits of concurrent requests
+        /// Fixed limits on concurrent requests, and the queue for requests that exceed them.
         limits: Sp<Arc<ClusterLimits>> = "{}";
-        /// a concurrency limit that follows response times
+        /// Adjusts a limit on concurrent requests automatically, based on response times.
         adaptive_concurrency: Sp<Option<AdaptiveConcurrency>> = "off";
-        /// limit of retries
+        /// Limits retries to a share of the traffic, so that they cannot overload a failing cluster.
         retry_budget: Sp<Option<Arc<RetryBudget>>> = "{}" as "on";
-        /// leader detection; a word is a preset
+        /// How the proxy finds the leader (primary), so that it can send writes there and reads to replicas. A single word names a preset, such as `etcd`.
         leader: Sp<Option<Arc<Leader>>> = "off";
-        /// sends every write to all endpoints; `true` keeps late writes in memory
+        /// Copies every write to all endpoints, for services without replication of their own. With `true`, undelivered writes are kept only in memory.
         replicate: Sp<Option<Arc<Replicate>>> = "off";
     }
     later LaterCluster in resolvers {
-        /// when most clients give up waiting, queues requests in the proxy and sheds what the service cannot answer in time
+        /// When most clients give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time.
         overload_protection: Option<Sp<bool>> = none as "true, unless the cluster has a `max_in_flight`, a `max_in_flight_per_endpoint` or an enforced `adaptive_concurrency`";
     }
 }
@@ -159,311 +159,311 @@ impl Cluster {
 }
 
 object! {
-    /// One address in a cluster. A bare value is the address.
+    /// An endpoint is one backend server in a cluster. As a shorthand, you can give just the value of `address`.
     Endpoint = "endpoint", short address {
-        /// `host:port` or `unix:`
+        /// The server's address, as `host:port` or `unix:PATH`.
         address: Sp<ConfigAddress> = req;
-        /// share of the requests; 0 = drain
+        /// The endpoint's share of the traffic, relative to the other endpoints. 0 drains it.
         weight: Sp<u32> = "1" in (0, 1_000_000);
-        /// the zone in which it runs
+        /// The availability zone in which the endpoint runs, for `load_balancing.zone_aware`.
         zone: Option<Sp<String>> = none;
-        /// higher numbers are used only when lower ones fail
+        /// Endpoints with a higher number are backup servers, which are used only when those with lower numbers fail.
         priority: Sp<u32> = "0" in (0, 127);
-        /// fixed role; a witness gets no traffic
+        /// A fixed replication role, as `leader.static` requires. A `witness` gets no traffic.
         role: Option<Sp<Role>> = none;
-        /// port for the health check of this endpoint
+        /// The port on which this endpoint is health-checked.
         health_check_port: Option<Sp<u32>> = none as "`health_check.port`" in (1, 65_535);
-        /// the database behind this application, which `leader` asks in its place
+        /// The address of the database that this application instance uses. `leader` then probes that database to find the endpoint's role.
         database: Option<Sp<ConfigAddress>> = none;
-        /// free texts; a registry can name the endpoint by its label `name`
+        /// Arbitrary key-value labels. A leader registry such as etcd can identify the endpoint by its `name` label.
         labels: Option<Sp<Map<String>>> = none;
     }
 }
 
 object! {
-    /// Source of endpoints: exactly one key.
+    /// [Service discovery](operations.md#where-endpoints-come-from) keeps a cluster's endpoints up to date. Set exactly one source. If the source fails, the last known endpoints stay in use.
     Discovery = "discovery" {
-        /// from DNS
+        /// Resolves a DNS name regularly.
         dns: Option<Sp<DiscoveryDns>> = none as "exactly one key";
-        /// from a file
+        /// Reads the endpoints from a file.
         file: Option<Sp<DiscoveryFile>> = none;
-        /// from a URL that lists them
+        /// Polls a URL that lists the endpoints.
         http: Option<Sp<DiscoveryHttp>> = none;
-        /// from Kubernetes
+        /// Watches the endpoints of a Kubernetes Service.
         kubernetes: Option<Sp<DiscoveryKubernetes>> = none;
-        /// from the catalogue of Consul; a string is the service
+        /// Watches a service in Consul's catalogue. A string is the name of the service.
         consul: Option<Sp<DiscoveryConsul>> = none;
     }
 }
 
 object! {
-    /// Endpoints from names.
+    /// Uses each address to which a DNS name resolves as an endpoint.
     DiscoveryDns = "discovery.dns" {
-        /// `app.default.svc:8080`; without port for srv; resolved as `resolv.conf(5)` and `/etc/hosts` say
+        /// The name and port, such as `app.default.svc:8080`. Leave out the port for SRV records. `/etc/hosts` and `/etc/resolv.conf` apply as usual.
         name: Sp<String> = req;
-        /// a includes AAAA
+        /// The type of DNS record to look up. `a` covers both A and AAAA.
         record: Sp<DnsRecord> = "a";
-        /// time between queries; auto: 3 s, or a shorter TTL; ttl: that of the answer, within 1 s … 5 m
+        /// The time between lookups. `auto` is 3 s, or the TTL if that is shorter. `ttl` follows the TTL, within a range of 1 s to 5 minutes.
         refresh: Sp<WordOr<Ttl, Duration>> = "auto" in (1, u32::MAX);
-        /// time for which the last endpoints are kept when the name no longer exists; while lookups fail, they always stay
+        /// How long the last endpoints are kept once the name no longer exists. If lookups merely fail, they are kept indefinitely.
         hold: Sp<Duration> = "30s";
     }
 }
 
 object! {
-    /// Endpoints from a file.
+    /// Reads a cluster's endpoints from a file, and applies changes to it automatically.
     DiscoveryFile = "discovery.file" {
-        /// YAML or JSON list of endpoints, watched for changes; invalid entries are skipped and logged
+        /// A YAML or JSON file with a list in the same format as `endpoints`. Invalid entries are logged and skipped.
         path: Sp<FilePath> = req;
     }
 }
 
 object! {
-    /// Endpoints from a service that lists them.
+    /// Polls an HTTP API, such as an inventory service, for a cluster's endpoints.
     DiscoveryHttp = "discovery.http" {
-        /// `http` or `https`; returns a JSON list of endpoints; uses ETag; invalid entries are skipped and logged
+        /// An HTTP or HTTPS URL that returns a JSON list in the same format as `endpoints`. `ETag` is supported, and invalid entries are logged and skipped.
         url: Sp<Url> = req;
-        /// time between requests
+        /// How often the URL is polled.
         interval: Sp<Duration> = "10s" in (1, u32::MAX);
-        /// headers of every request, such as a token
+        /// Headers to send with every poll, such as an access token.
         headers: Option<Sp<Map<Secret>>> = none;
-        /// for `https`
+        /// TLS settings for an HTTPS `url`.
         tls: Sp<ClusterTls> = "true" as "system roots";
     }
 }
 
 object! {
-    /// Endpoints from the catalogue of Consul. A bare value is the service.
+    /// Uses the instances of a service in Consul's catalogue as endpoints. As a shorthand, you can give just the value of `service`.
     DiscoveryConsul = "discovery.consul", short service {
-        /// name of the service
+        /// The name of the service in Consul.
         service: Sp<String> = req;
-        /// HTTP API of an agent
+        /// The URL of a Consul agent's HTTP API.
         server: Sp<Url> = "http://127.0.0.1:8500";
-        /// an instance must have all of these
+        /// Uses only the instances that have all of these tags.
         tags: Option<Sp<Many<String>>> = none;
-        /// datacenter of the service
+        /// The Consul datacenter in which to look up the service.
         datacenter: Option<Sp<String>> = none as "the agent's";
-        /// worst state of its checks with which an instance is used; never in maintenance
+        /// The worst Consul health status at which an instance is still used. Instances in maintenance mode are never used.
         health: Sp<ConsulHealth> = "passing";
-        /// ACL token that may read the service and its nodes
+        /// A Consul ACL token with `service:read` and `node:read`.
         token: Option<Sp<Secret>> = none as "the agent's default token";
-        /// file with that token, read again for each query
+        /// A file that contains the ACL token. It is read again for each query.
         token_file: Option<Sp<FilePath>> = none;
-        /// for `https`
+        /// TLS settings for an HTTPS `server`.
         tls: Sp<ClusterTls> = "true" as "system roots";
-        /// time for which the last endpoints are kept when the catalogue no longer has the service
+        /// How long the last endpoints are kept after the service has disappeared from the catalogue.
         hold: Sp<Duration> = "30s" in (0, u32::MAX);
-        /// time after which a blocking query is renewed, which also detects a dead connection
+        /// How long a blocking query runs before it is renewed, which also detects a dead connection.
         watch_timeout: Sp<Duration> = "30s" in (1_000, 600_000);
     }
 }
 
 object! {
-    /// Endpoints from Kubernetes.
+    /// Uses the pods of a Kubernetes Service as endpoints.
     DiscoveryKubernetes = "discovery.kubernetes" {
-        /// name of the Service whose EndpointSlices are watched
+        /// The name of the Service whose EndpointSlices are watched.
         service: Sp<String> = req;
-        /// namespace of the service
-        namespace: Option<Sp<String>> = none as "own";
-        /// name of the port in the Service, or without the cluster's `service` its number in the pod (`targetPort`)
+        /// The namespace of the Service.
+        namespace: Option<Sp<String>> = none as "the proxy's own";
+        /// The name of the Service's port. Unless the cluster has a `service` block, you can also give the pod's port number (`targetPort`).
         port: Option<Sp<String>> = none as "the only one";
-        /// the API server
+        /// The URL of the Kubernetes API server.
         server: Option<Sp<Url>> = none as "that of the proxy's own cluster";
-        /// file with the token for it, read again for each watch
+        /// A file with the bearer token for the API server. It is read again for each watch.
         token: Option<Sp<FilePath>> = none as "the service account's; none for another `server`";
-        /// authorities that sign its certificate
+        /// A file with the CA certificates that verify the API server.
         ca: Option<Sp<FilePath>> = none as "the service account's; system roots for another `server`";
-        /// time for which the last endpoints are kept after the Service was deleted
+        /// How long the last endpoints are kept after the Service has been deleted.
         hold: Sp<Duration> = "30s" in (0, u32::MAX);
-        /// time after which a watch is renewed, which also detects a dead connection
+        /// How long a watch runs before it is renewed, which also detects a dead connection.
         watch_timeout: Sp<Duration> = "290s" in (1_000, 3_600_000);
     }
 }
 
 object! {
-    /// Choice of the endpoint for a request. A bare word is the policy.
+    /// [Load balancing](resilience.md#load-balancing) chooses an endpoint for each request. As a shorthand, you can give just the value of `policy`.
     LoadBalancing = "load_balancing", short policy {
-        /// load-balancing algorithm. Unless it is written, `endpoints` with weights get round_robin
+        /// The algorithm. `peak_ewma` favours the endpoint that is likely to respond soonest, and `ring_hash` and `maglev` are consistent hashing. If `endpoints` have weights, the default becomes `round_robin`.
         policy: Sp<BalancePolicy> = "peak_ewma";
-        /// required by `ring_hash` and `maglev`; requests without any of these keys are distributed evenly
+        /// The request attributes to hash, such as `client_ip`, which `ring_hash` and `maglev` require. Requests that have none of them are spread evenly.
         hash_on: Option<Sp<Many<HashKey>>> = none;
-        /// for `ring_hash` and `maglev`: a key goes on to the next endpoint while its own has more than this percentage of the mean load
+        /// Bounds the load under `ring_hash` and `maglev`. While an endpoint has more than this percentage of the average load, its requests spill over to the next one.
         hash_balance_factor: Sp<Option<u32>> = "off" in (101, 10_000);
-        /// prefers endpoints in the zone of the proxy while they have capacity
+        /// Prefers endpoints in the proxy's own zone (`runtime.zone`) as long as they have enough capacity.
         zone_aware: Sp<bool> = "true";
-        /// with `leader`: the role that serves reads of routes whose `consistency.read_from` is `any` or not set
+        /// In a cluster with a `leader`, the role that should serve reads for routes whose `consistency.read_from` is `any` or not set.
         prefer: Sp<Prefer> = "none";
     }
 }
 
 object! {
-    /// Checks regularly whether endpoints work. A bare value is the path.
+    /// An active [health check](resilience.md#health-checks) finds a broken endpoint without waiting for client requests to fail. Set exactly one of `path`, `grpc_service`, `tcp` and `steps`. As a shorthand, you can give just the value of `path`.
     HealthCheck = "health_check", short path {
-        /// path to request
+        /// Checks the endpoint with an HTTP request to this path.
         path: Option<Sp<UrlPath>> = none;
-        /// service to ask for by the gRPC health protocol; "" = the whole server
+        /// Checks this service with the gRPC health protocol. `""` checks the server as a whole.
         grpc_service: Option<Sp<String>> = none;
-        /// only opens a connection; exactly one of path, grpc_service, tcp, steps
+        /// Checks only that the endpoint accepts a connection.
         tcp: Option<Sp<bool>> = none;
-        /// bytes to send and to expect, in turn on one connection
+        /// Checks the endpoint by sending and expecting data, step by step on one connection.
         steps: Option<Sp<List<HealthCheckStep>>> = none;
-        /// TLS for the check alone
+        /// TLS settings for the check, which replace the cluster's whole `tls` block.
         tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "cluster's";
-        /// port for the check
+        /// The port to check, if it differs from the one that serves traffic.
         port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535);
-        /// request method
+        /// The method of an HTTP check.
         method: Sp<Method> = "GET";
-        /// request headers
+        /// Headers to send with the check.
         headers: Option<Sp<Map<String>>> = none;
-        /// statuses that pass
+        /// The HTTP statuses that count as healthy.
         expect_status: Sp<Many<StatusRange>> = "[200-299]" as "200-299";
-        /// must match the first 4 KiB of the body
+        /// A regex that must match the whole response body, or its first 4 KiB if it is longer.
         expect_body: Option<Sp<RegexText>> = none;
-        /// time between checks. Unless it is written, it varies by 20 %, and is at most 1s while an endpoint fails
+        /// The time between checks. Unless you set it explicitly, it has 20% jitter, and drops to at most 1 s while an endpoint is failing.
         interval: Sp<Duration> = "5s" in (1, u32::MAX);
-        /// time limit for the response
+        /// How long a check may take before it counts as failed.
         timeout: Sp<Duration> = "2s" in (1, u32::MAX);
-        /// successes in a row after which it is healthy
+        /// The number of consecutive successful checks after which an endpoint is healthy again.
         healthy_threshold: Sp<u32> = "2" in (1, 100);
-        /// failures in a row after which it is unhealthy
+        /// The number of consecutive failed checks after which an endpoint is unhealthy.
         unhealthy_threshold: Sp<u32> = "3" in (1, 100);
     }
 }
 
 object! {
-    /// One step of a health check: it sends, expects, or does both.
+    /// One step of a [send-and-expect check](resilience.md#send-and-expect). It can send data, expect data, or do both.
     HealthCheckStep = "health_check.step" {
-        /// text to send, never shown; `\r\n` needs double quotes
+        /// The text to send, which is treated as a secret and never displayed. Escapes such as `\r\n` need double quotes.
         send: Option<Sp<Secret>> = none;
-        /// the same in hexadecimal
+        /// The bytes to send, in hexadecimal.
         send_hex: Option<Sp<Secret>> = none;
-        /// text that the response must contain
+        /// Text that the response must contain.
         expect: Option<Sp<String>> = none;
-        /// the same in hexadecimal
+        /// Bytes that the response must contain, in hexadecimal.
         expect_hex: Option<Sp<String>> = none;
-        /// must match a part of the response
+        /// A regex that must match some part of the response.
         expect_regex: Option<Sp<RegexText>> = none;
     }
 }
 
 object! {
-    /// Detects endpoints that have gone silent.
+    /// [Heartbeats](resilience.md#heartbeats) detect an endpoint that has gone silent. Unless you set `timeout`, a phi accrual failure detector learns how much silence is suspicious.
     Heartbeat = "heartbeat" {
-        /// source of signs of life
+        /// What counts as a sign of life: responses to the proxy's probes (`probe`), heartbeats that the endpoint sends to the admin API (`push`), responses to clients (`traffic`), or `any` of them.
         source: Sp<HeartbeatSource> = "any";
-        /// time between heartbeats
+        /// The expected time between heartbeats.
         interval: Sp<Duration> = "1s" in (1, u32::MAX);
-        /// takes an endpoint out at this suspicion: 8 = wrong once in 10^8
+        /// The level of suspicion (phi) at which a silent endpoint leaves the rotation. At 8, the estimated chance of a false alarm is 1 in 10^8.
         phi_threshold: Sp<u32> = "8" in (1, 20);
-        /// length of silence that is normal
+        /// How much silence the failure detector tolerates as normal, for example for garbage collection.
         acceptable_pause: Sp<Duration> = "2s" in (1, u32::MAX);
-        /// fixed deadline instead of phi
+        /// Removes an endpoint from rotation after this much silence, instead of using `phi_threshold`.
         timeout: Sp<Option<Duration>> = "off" in (1, u32::MAX);
     }
 }
 
 object! {
-    /// Ejects endpoints that do worse than the others.
+    /// [Outlier detection](resilience.md#ejection-outlier-detection) watches real requests, and ejects a failing endpoint by removing it from rotation for a while. By default, it compares endpoints with each other. A failure threshold that you set explicitly applies whatever the other endpoints do.
     OutlierDetection = "outlier_detection" {
-        /// observe = metrics and events only
+        /// `observe` only reports outliers, in metrics and events, and ejects nothing.
         mode: Sp<Mode> = "enforce";
-        /// 502, 503, 504 or attempts without a response in a row. Unless it is written, only if the others do better
+        /// Ejects an endpoint after this many attempts in a row end with 502, 503, 504 or no response. By default, this applies only if other endpoints do better.
         consecutive_gateway_errors: Sp<Option<u32>> = "5" in (1, 1_000_000);
-        /// failed connections, resets and timeouts in a row. Unless it is written, the last two count only if the others do better
+        /// Ejects an endpoint after this many failed connections, resets or timeouts in a row. By default, resets and timeouts count only if other endpoints do better.
         consecutive_local_errors: Sp<Option<u32>> = "3" in (1, 1_000_000);
-        /// failures of any kind in a row
+        /// Ejects an endpoint after this many failures of any kind in a row.
         consecutive_5xx: Sp<Option<u32>> = "off" in (1, 1_000_000);
-        /// share of failures. Unless it or `min_requests` is written, only if the others do better
+        /// Ejects an endpoint when this percentage of its attempts in `window` has failed. Unless you set this or `min_requests` explicitly, it applies only if other endpoints do better.
         failure_rate: Sp<Option<Percent>> = "50%";
-        /// 90th percentile of the response time above N × the median of the others
+        /// Ejects an endpoint whose 90th percentile response time is more than this many times the median of the other endpoints.
         latency_factor: Sp<Option<u32>> = "off" in (2, 1_000);
-        /// rates are not calculated from fewer attempts
+        /// The number of attempts that an endpoint must have in `window` before it is judged by a rate.
         min_requests: Sp<u32> = "20" in (1, 1_000_000);
-        /// period over which rates are calculated
+        /// The period over which each endpoint's rates are measured.
         window: Sp<Duration> = "30s" in (1, u32::MAX);
-        /// time out of service, multiplied by the number of ejections in a row. Unless it is written, it about doubles, and requests that can be retried test the endpoint earlier
+        /// How long an ejection lasts. An explicit value is multiplied by the number of consecutive ejections. By default, the time roughly doubles instead, and successful trial requests can end it early.
         base_ejection_time: Sp<Duration> = "5s" in (1, u32::MAX);
-        /// longest ejection
+        /// The upper limit on the length of an ejection.
         max_ejection_time: Sp<Duration> = "300s" in (1, u32::MAX);
-        /// share of endpoints that may be ejected, rounded down. Unless it is written, one always may, and it does not protect endpoints that serve nothing
+        /// The maximum percentage of endpoints that can be ejected at once, rounded down. Unless you set it explicitly, it always allows one ejection, and does not protect endpoints that fail every request.
         max_ejection_percent: Sp<Percent> = "50%";
-        /// sends duplicates of GET requests to ejected endpoints, at most ten per second, to find out early whether they work again; such a request is executed twice
+        /// Tests whether an ejected endpoint has recovered by sending it duplicates of GET requests, at most ten per second. Those requests are executed twice.
         rehearsals: Sp<bool> = "false";
     }
 }
 
 object! {
-    /// Behaviour when too few endpoints are left.
+    /// When too few endpoints are healthy, a cluster enters [panic mode](resilience.md#panic) and also uses the unhealthy ones, because some of them may still work.
     Panic = "panic" {
-        /// panic begins when this share of endpoints or less is available; for writes to a leader only if none is
+        /// Panic mode begins when the percentage of available endpoints is at or below this value. For writes to a leader, it begins only when none is available.
         threshold: Sp<Percent> = "0%";
-        /// all = use endpoints that are out too; reject = refuse requests, and never use an ejected endpoint as a last resort
+        /// What happens in panic mode. `all` also sends requests to unhealthy and ejected endpoints. `reject` fails requests instead, and never uses such an endpoint as a last resort.
         to: Sp<panic::To> = "all";
     }
 }
 
 object! {
-    /// Connections to endpoints.
+    /// The proxy keeps its [connections to endpoints](resilience.md#connections-to-endpoints) open, and reuses them for later requests.
     ConnectionPool = "connection_pool" {
-        /// open connections, which all workers then share
+        /// The maximum number of connections to each endpoint, across all worker threads. When they are all busy, requests go to another endpoint or wait in the cluster's queue.
         max_connections_per_endpoint: Sp<Option<u32>> = "off" in (1, 1_000_000);
-        /// idle connections that are kept, over all workers; exact if it is written
+        /// The number of idle connections to keep for each endpoint, across all worker threads. An explicit value is a strict limit.
         max_idle_per_endpoint: Sp<u32> = "64" as "64, and more while the load needs them" in (0, 1_000_000);
-        /// auto = learned from the endpoint, 4 s at first
+        /// How long an idle connection is kept. `auto` starts at 4 s, and then adapts to the endpoint's own keep-alive timeout.
         idle_timeout: Sp<WordOr<Auto, Duration>> = "auto" in (1, u32::MAX);
-        /// requests after which a connection is closed
-        max_requests_per_connection: Sp<Option<u32>> = "off" as "off, but 1000 for HTTP/2 that TLS has chosen" in (1, u32::MAX);
-        /// interval of TCP keep-alive probes
+        /// Closes a connection to an endpoint after it has carried this many requests.
+        max_requests_per_connection: Sp<Option<u32>> = "off" as "off; 1000 for HTTP/2 negotiated by ALPN" in (1, u32::MAX);
+        /// How long a connection may be silent before TCP keep-alive probes test whether it is still alive.
         tcp_keepalive: Sp<Option<Duration>> = "30s" in (1, u32::MAX);
-        /// regular PINGs on HTTP/2 connections
+        /// Sends regular PINGs on HTTP/2 connections, to detect those that have died silently.
         http2_keepalive: Sp<Option<Http2Keepalive>> = "off";
     }
 }
 
 object! {
-    /// Regular PINGs, which notice the loss of a connection whose streams only wait.
+    /// HTTP/2 PINGs detect a dead connection even if all its streams are only waiting for data, as a gRPC watch does.
     Http2Keepalive = "http2_keepalive" {
-        /// silence after which a PING is sent; gRPC servers end a connection with more PINGs than they permit
+        /// Sends a PING after this much silence. Check your gRPC servers before lowering it, because they close connections that ping more often than they permit.
         interval: Sp<Duration> = "5m" in (1, u32::MAX);
-        /// time without an answer after which the connection is closed, with its requests
+        /// How long to wait for the reply to a PING before closing the connection and failing its requests.
         timeout: Sp<Duration> = "20s" in (1, u32::MAX);
     }
 }
 
 object! {
-    /// Limits of concurrent requests.
+    /// [Concurrency limits](resilience.md#concurrency-limits-and-queues) keep a service from getting more requests than it can handle at once. Excess requests wait in a queue. Each proxy applies the limits separately.
     ClusterLimits = "cluster.limits" {
-        /// concurrent requests of the cluster
+        /// The maximum number of concurrent requests to the whole cluster.
         max_in_flight: Sp<Option<u32>> = "off" in (1, u32::MAX);
-        /// concurrent requests of one endpoint
+        /// The maximum number of concurrent requests to each endpoint.
         max_in_flight_per_endpoint: Sp<Option<u32>> = "off" in (1, u32::MAX);
-        /// requests that may wait for their turn
+        /// The maximum number of requests that can wait in the queue. Further requests get 503.
         max_queue: Sp<u32> = "1024" in (0, 1_000_000);
-        /// longest wait in the queue. Unless it is written, a quarter of the remaining time at most, and a queue that stands serves the newest first
+        /// How long a request may wait in the queue before it gets 503. Unless you set this explicitly, a request waits for at most a quarter of its remaining time, and a persistent queue serves the newest requests first.
         queue_timeout: Sp<Duration> = "1s";
     }
 }
 
 object! {
-    /// A concurrency limit that follows response times.
+    /// An [adaptive limit on concurrent requests](resilience.md#adaptive-concurrency), which rises while responses are as fast as usual and falls when they slow down.
     AdaptiveConcurrency = "adaptive_concurrency" {
-        /// observe = metrics only
+        /// `observe` only reports the limit in metrics. Set `enforce` to queue or reject the requests above it.
         mode: Sp<Mode> = "observe";
-        /// lowest limit
+        /// The lowest value to which the concurrency limit can fall.
         min: Sp<u32> = "10" in (1, 1_000_000);
-        /// highest limit
+        /// The highest value to which the concurrency limit can rise.
         max: Sp<u32> = "2000" in (1, 1_000_000);
     }
 }
 
 object! {
-    /// Limits retries to a share of the requests.
+    /// The retry budget limits retries to a share of the traffic, so that a retry storm cannot overload a failing cluster.
     RetryBudget = "retry_budget" {
-        /// retries as a share of the requests in the window
+        /// The maximum number of retries, as a percentage of the requests in `window`.
         percent: Sp<Percent> = "20%";
-        /// retries per second that are always allowed
+        /// The number of retries per second that are allowed however little traffic there is.
         min_per_second: Sp<u32> = "3" in (0, 1_000_000);
-        /// period over which rates are calculated
+        /// The period over which requests and retries are counted.
         window: Sp<Duration> = "10s" in (1, u32::MAX);
     }
 }

@@ -4,47 +4,47 @@ use super::table::{Many, Map, Sp, object};
 use super::units::{OutputPath, Size};
 
 object! {
-    /// Serves [files from a folder](files.md). A bare value is `root`.
+    /// Serves [static files](files.md) from a directory. As a shorthand, you can give just the value of `root`.
     Files = "route.files", short root {
-        /// folder in which the path of the request is looked up, after `rewrite`
+        /// The directory in which the request's path is looked up, after any `rewrite`.
         root: Sp<OutputPath> = req;
-        /// files that stand for their folder; the first that exists is sent
+        /// The file names to try when a directory is requested. The first that exists is served.
         index: Sp<Many<String>> = "[index.html]";
-        /// tried if the path is no file: with `html`, `/about` is `about.html`
+        /// File extensions to try if the path names no file. With `html`, a request for `/about` gets `about.html`.
         extensions: Sp<Many<String>> = "[]";
-        /// file below `root` that is sent with 200 for all other paths
+        /// A file under `root` that is served with status 200 when no other file matches, as a single-page application needs.
         fallback: Option<Sp<String>> = none as "404, or the route's cluster";
-        /// headers for files only, and not for a 404 or the responses of the cluster
+        /// Response headers, such as `cache-control`, that are sent only with files, and not with a 404 or the cluster's responses.
         headers: Option<Sp<Map<String>>> = none;
-        /// sends `NAME.zst`, `NAME.br` or `NAME.gz` for `NAME`, to clients that accept it
+        /// Serves `NAME.zst`, `NAME.br` or `NAME.gz` in place of `NAME` if the client accepts that encoding.
         precompressed: Sp<bool> = "false";
-        /// serves names that begin with a dot; `.well-known` is always served
+        /// Allows files and directories whose names begin with a dot. `.well-known` is always allowed.
         dot_files: Sp<bool> = "false";
     }
     later LaterFiles in index {
-        /// folders outside `root` into which symbolic links may lead
+        /// Directories outside `root` into which symbolic links may point. Other links that leave `root` are not followed.
         allow_links_to: Option<Sp<Many<OutputPath>>> = none;
-        /// `charset` of all `text/*` types; auto = utf-8, except for HTML, CSS, JavaScript and XML
+        /// The `charset` that is declared for `text/*` files. `auto` declares UTF-8, except for HTML, CSS, JavaScript and XML.
         charset: Sp<Option<String>> = "auto";
     }
 }
 
 object! {
-    /// [Buffers bodies](buffering.md), so that slow clients do not hold up the service. `true` is enough.
+    /// [Buffers request and response bodies](buffering.md) in the proxy, so that slow clients do not tie up the service's workers. Set it to `true` to use the defaults.
     Buffer = "buffer", short_true true {
-        /// reads the whole request before an endpoint is chosen
+        /// Receives the whole request body before an endpoint is chosen.
         requests: Sp<bool> = "true";
-        /// reads the response as fast as the service sends it
+        /// Reads the response as fast as the service sends it, even if the client is slower.
         responses: Sp<bool> = "true";
     }
 }
 
 object! {
-    /// Disk space for the bodies of routes with `buffer`.
+    /// The disk space in which routes with `buffer` keep large bodies.
     BufferSpace = "runtime.buffer" {
-        /// folder for bodies above 64 KiB
+        /// The directory for the temporary files of bodies that are larger than 64 KiB.
         directory: Option<Sp<OutputPath>> = none as "$TMPDIR, else /tmp";
-        /// all buffered bodies together; further uploads get 503
+        /// The disk space that all buffered bodies may use together. Uploads that need more get 503.
         max_disk: Sp<Size> = "16GiB";
     }
 }

@@ -93,73 +93,73 @@ impl<W: Lower> Lower for StatusOr<W> {
 }
 
 object! {
-    /// One way into a route: all its keys must hold. A bare value is `client_ip`.
+    /// An [access rule](edge.md#access-rules). A request must meet every condition of an entry, and in a list of entries, any one is enough. As a shorthand, you can give just the value of `client_ip`.
     AllowEntry = "allow", short client_ip {
-        /// the client's address, as determined with `trusted_proxies`; others get 403
+        /// The client addresses to admit, while others get 403. Behind `trusted_proxies`, the address that they report is checked.
         client_ip: Option<Sp<Many<Cidr>>> = none;
-        /// SPIFFE IDs in the client's verified certificate, `spiffe://prod/ns/shop/sa/*`; others get 403
+        /// The SPIFFE IDs to admit, such as `spiffe://prod/ns/shop/sa/*`. A client without a verified certificate that matches gets 403.
         peers: Option<Sp<Many<String>>> = none;
-        /// file of `htpasswd` (bcrypt, SHA-512, SHA-256 or apr1), for basic authentication; others get 401
+        /// Requires HTTP basic authentication against this `htpasswd` file, with bcrypt, SHA-512, SHA-256 or apr1 hashes. A missing or wrong password gets 401.
         users: Option<Sp<FilePath>> = none;
-        /// asks a login service about each request
+        /// Requires an external authentication service to approve each request.
         forward_auth: Option<Sp<ForwardAuth>> = none;
-        /// requires a signed bearer token; others get 401
+        /// Requires a valid JSON Web Token. A missing or invalid token gets 401.
         jwt: Option<Sp<Jwt>> = none;
     }
 }
 
 object! {
-    /// Asks a login service about each request; a 2xx admits it.
+    /// [Forward authentication](edge.md#forward-authentication) checks each request with a service such as oauth2-proxy, and admits it if that service responds with 2xx.
     ForwardAuth = "allow.forward_auth" {
-        /// cluster of the login service
+        /// The cluster of the authentication service.
         cluster: Sp<String> = req;
-        /// method of the question, which never has a body
+        /// The HTTP method of the authentication request, which never has a body.
         method: Sp<Method> = "GET";
-        /// further headers of the question, with fields of the client's request; an empty value removes one
+        /// Extra headers for the authentication request. Values may contain templates such as `{uri}`, and an empty value removes the header.
         headers: Option<Sp<Map<String>>> = none;
-        /// path of the question, with a query if needed
+        /// The path of the authentication request, which may include a query string.
         path: Sp<String> = "/";
-        /// headers of its response that replace those of the client
+        /// Headers to copy from the authentication response to the forwarded request, such as the user's name. The client's own values for them are removed.
         copy: Sp<Many<HeaderName>> = "[]";
-        /// `Host` of the question
+        /// The `Host` header of the authentication request.
         host: Option<Sp<String>> = none as "the client's";
-        /// path or URL to which a 401 sends browsers; in its query `{url}` is the requested address, `{uri}` its path and query
+        /// The path or URL to which browsers are redirected if the authentication service responds with 401. In its query, `{url}` stands for the requested URL, and `{uri}` for just the path and query.
         sign_in: Option<Sp<String>> = none as "the client gets the 401";
     }
 }
 
 object! {
-    /// Requires a JSON Web Token in `Authorization: Bearer`.
+    /// Requires a valid [JSON Web Token](edge.md#jwt-bearer-tokens) in the header `Authorization: Bearer`.
     Jwt = "allow.jwt" {
-        /// address of the issuer's public keys; this or `jwks_file` is required
+        /// The URL of the issuer's public keys (JSON Web Key Set). Either this or `jwks_file` is required.
         jwks: Option<Sp<Url>> = none;
-        /// file with the issuer's public keys, as a JSON Web Key Set; changes apply automatically
+        /// A file with the issuer's public keys, as a JSON Web Key Set. It is reloaded when it changes.
         jwks_file: Option<Sp<FilePath>> = none;
-        /// file with a bearer token for `jwks`, which is read for each fetch
+        /// A file with a bearer token to send when fetching `jwks`. It is read again for each fetch.
         jwks_token_file: Option<Sp<FilePath>> = none;
-        /// required value of `iss`
+        /// The value that the token's `iss` claim must have.
         issuer: Sp<String> = req;
-        /// `aud` must contain one of these; required without `audience_optional`
+        /// The token's `aud` claim must contain one of these values. This is required unless you set `audience_optional`.
         audience: Option<Sp<Many<String>>> = none;
-        /// accepts tokens without `aud`; those that have one must still match `audience`
+        /// Accepts tokens without an `aud` claim. Tokens that have one must still match `audience`.
         audience_optional: Sp<bool> = "false";
-        /// values that claims must have, by name or JSON pointer; other valid tokens get 403
+        /// The values that other claims must have, by claim name or JSON pointer. A valid token without them gets 403.
         require: Option<Sp<Map<ClaimCondition>>> = none;
-        /// request headers, each with the claim (name or JSON pointer) that replaces the client's value
+        /// Passes claims on to the service. Each entry maps a request header to a claim name or JSON pointer, and replaces any value that the client sent.
         headers: Option<Sp<Map<String>>> = none;
-        /// values of `typ`, one of which a token must have
+        /// The accepted values of the token's `typ` header.
         types: Option<Sp<Many<String>>> = none as "`JWT`, `at+jwt`, `JOSE`, `JWS`, or no `typ`";
-        /// for an `https` address
+        /// TLS settings for fetching `jwks` over HTTPS.
         tls: Sp<ClusterTls> = "{}" as "system roots";
     }
 }
 
 object! {
-    /// Values that a claim must be, or contain if it is a list or `scope`. A bare value is `any_of`.
+    /// The values that a JWT claim must have. If the claim is a list or `scope`, it has to contain them. As a shorthand, you can give just the value of `any_of`.
     ClaimValues = "allow.jwt.require", short any_of {
-        /// one of these is enough
+        /// The claim must have at least one of these values.
         any_of: Option<Sp<Many<String>>> = none;
-        /// all of these are needed
+        /// The claim must contain all of these values.
         all_of: Option<Sp<Many<String>>> = none;
     }
 }
@@ -195,41 +195,41 @@ impl Lower for ClaimCondition {
 }
 
 object! {
-    /// Lets pages of other origins call a route. A bare value is `origins`.
+    /// [Cross-origin resource sharing](edge.md#cors) lets web pages on other origins call a route. The proxy answers preflight requests itself. As a shorthand, you can give just the value of `origins`.
     Cors = "cors", short origins {
-        /// `https://app.example`, `https://*.example.com`, or `"*"` for all
+        /// The origins to allow, such as `https://app.example` or `https://*.example.com`, or `"*"` for all.
         origins: Sp<Many<String>> = req;
-        /// methods that a preflight may ask for
+        /// The methods that a preflight request may ask for.
         methods: Sp<Many<Method>> = "[GET, HEAD, POST, PUT, PATCH, DELETE]";
-        /// request headers that a preflight may ask for
+        /// The request headers that a preflight request may ask for.
         headers: Option<Sp<Many<HeaderName>>> = none as "any";
-        /// response headers that pages may read; if empty, those that the service exposes
+        /// The response headers that scripts may read. If this is empty, the service's own list is kept.
         expose: Sp<Many<HeaderName>> = "[]";
-        /// allows requests with cookies; not with `origins: "*"`
+        /// Allows cross-origin requests with credentials such as cookies. Combining it with `origins: "*"` requires `insecure_any_origin`.
         credentials: Sp<bool> = "false";
-        /// allows `credentials` with `origins: "*"`, so that every site can act as the user
+        /// Permits `credentials` together with `origins: "*"`, which lets any website act as your signed-in users.
         insecure_any_origin: Sp<bool> = "false";
-        /// time for which browsers remember a preflight
+        /// How long browsers may cache the result of a preflight request.
         max_age: Sp<Duration> = "10m";
     }
 }
 
 object! {
-    /// Compresses responses with gzip or zstd. `true` is enough.
+    /// [Compresses responses](edge.md#compression) with gzip or zstd, whichever the client prefers. Set it to `true` to use the defaults.
     Compression = "compression", short_true true {
-        /// media types: `text/html`, `text/*`, `application/*+json`
+        /// The media types to compress, such as `text/html`, `text/*` or `application/*+json`.
         types: Option<Sp<Many<String>>> = none as "text, JSON, JavaScript, XML, SVG, WebAssembly";
-        /// responses that are known to be smaller stay as they are
+        /// Smaller responses are not compressed. This does not apply to responses of unknown length.
         min_size: Sp<Size> = "1KiB";
     }
 }
 
 object! {
-    /// Keeps each client at one endpoint, with a cookie. `true` is enough.
+    /// [Sticky sessions](edge.md#sticky-sessions) use a cookie to keep sending each client to the same endpoint. Set it to `true` to use the defaults.
     Sticky = "sticky", short_true true {
-        /// name of the cookie
+        /// The name of the cookie that identifies the endpoint.
         cookie: Option<Sp<String>> = none as "`__bellwether_e_CLUSTER`";
-        /// lifetime of the cookie, renewed while it is used; a drained endpoint keeps its clients at most this long
+        /// The lifetime of the cookie, which is renewed while the client is active. A drained endpoint keeps its existing clients for at most this long.
         ttl: Sp<Duration> = "1d" in (1000, u32::MAX);
     }
 }

@@ -97,309 +97,309 @@ words! {
 }
 
 object! {
-    /// Leader detection. A bare word is a preset.
+    /// [Leader routing](leadership.md) finds out which member of a replicated service is the leader (primary), so that writes go there and reads can go to replicas. The proxy can probe the members, watch a *registry* such as etcd that records the leader, or combine several sources. An *epoch* is a number that grows with every leader change, and a *position* is one that grows with every write. As a shorthand, you can give just the value of `preset`.
     Leader = "leader", short preset {
-        /// `postgres`, `mysql`, `redis` and `sentinel` log in to the database; the others fill `http`, any field of which may be overridden
+        /// Built-in settings for a known system. `postgres`, `mysql`, `redis` and `sentinel` log in to the database. The others supply defaults for `http`, which you can override key by key.
         preset: Option<Sp<Preset>> = none;
-        /// ask every endpoint; several sources may be given, they are merged
+        /// Probes each endpoint for its role over HTTP.
         http: Option<Sp<LeaderHttp>> = none;
-        /// ask every endpoint over gRPC instead; with preset `etcd` `{}` is enough
+        /// Probes each endpoint for its role over gRPC instead of HTTP. With the `etcd` preset, `{}` is enough.
         grpc: Option<Sp<LeaderGrpc>> = none;
-        /// user of the database; with `patroni` it adds SQL for positions. For `etcd` with users: one with the role `root`, which may read the status
+        /// The database user with which the proxy logs in to probe. With `patroni`, it lets the proxy read replication positions through SQL. An etcd with authentication needs a user with the `root` role.
         user: Option<Sp<String>> = none;
-        /// password of that user
+        /// The password for `user`.
         password: Option<Sp<Secret>> = none;
-        /// TLS for the login to the database
+        /// TLS settings for the proxy's own login to the database.
         tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "off; the cluster's where endpoints are Redis";
-        /// database of PostgreSQL to log in to
+        /// The PostgreSQL database to which the proxy logs in to probe.
         dbname: Option<Sp<String>> = none as "postgres";
-        /// endpoints without `database` are applications, whose database has this port on the same host
+        /// Treats each endpoint that has no `database` as an application whose database listens on this port of the same host.
         database_port: Option<Sp<u32>> = none in (1, 65_535);
-        /// for preset `sentinel`
+        /// The Redis Sentinels to query with the `sentinel` preset.
         sentinel: Option<Sp<LeaderSentinel>> = none;
-        /// endpoints push their role and epoch to `POST /v1/heartbeat`; needs `heartbeat` with `source: push` or `any`
+        /// Lets endpoints report their own role and epoch to `POST /v1/heartbeat` on the admin API. The cluster's `heartbeat.source` must be `push` or `any`.
         heartbeat: Option<Sp<bool>> = none;
-        /// a name that resolves to the leader
+        /// Treats the endpoint to which a DNS name resolves as the leader.
         dns: Option<Sp<LeaderDns>> = none;
-        /// the proxies elect the leader, for a lease of this duration; it is kept in the registry below, or else by `fleet.raft`
+        /// Makes the proxies [elect a leader](elections.md) among the endpoints, with a lease of this duration. The lease is stored in `kubernetes_lease`, `etcd_key` or `redis_lease`, or otherwise in `fleet.raft`.
         elect: Option<Sp<Duration>> = none in (2000, 3_600_000);
-        /// holderIdentity matches endpoint name or address
+        /// Reads the leader from a Kubernetes Lease, whose `holderIdentity` must match an endpoint's name or address.
         kubernetes_lease: Option<Sp<LeaderLease>> = none;
-        /// value names the leader
+        /// Reads the leader from the value of a key in etcd.
         etcd_key: Option<Sp<LeaderEtcdKey>> = none;
-        /// value names the leader; advice, so `strong` is refused
+        /// Reads the leader from an expiring key in Redis. Redis can lose that key, so `strong` consistency is not available.
         redis_lease: Option<Sp<LeaderRedisLease>> = none;
-        /// `role:` of the endpoints
+        /// Takes the roles from each endpoint's `role` setting instead of detecting them.
         fixed @ "static": Option<Sp<bool>> = none;
-        /// guarantee of a successful write: quorum = it survives a failover; async = it may not, so a late success of a former leader is not passed on
+        /// Whether an acknowledged write always survives a failover (`quorum`) or can be lost (`async`). With `async`, a success from a leader that has meanwhile been replaced is not passed on to the client.
         durability: Option<Sp<Durability>> = none as "by preset, else async";
-        /// parameters that ask the leader for a linearizable read; set on `strong` reads
-        strong_read: Option<Sp<StrongRead>> = none as "`consul`, `rqlite`: theirs";
-        /// the leader asks a quorum before it names its position: `strong` reads then go to any member that has come as far
+        /// Query parameters or headers that are added to `strong` reads, to request a linearizable read from the leader.
+        strong_read: Option<Sp<StrongRead>> = none as "set by the `consul` and `rqlite` presets";
+        /// Declares that the leader checks with a quorum before it reports its position, like a Raft read index. Any member that has reached that position can then serve `strong` reads.
         position_is_confirmed: Sp<bool> = "false";
-        /// the leader asks a quorum before it responds to any read; without one of these three keys `strong` is refused, except with etcd
+        /// Declares that the leader checks with a quorum for every read, which the proxy cannot verify. Except with etcd, `strong` consistency requires this, `strong_read` or `position_is_confirmed`.
         assume_leader_linearizable: Sp<bool> = "false";
-        /// hints only, trigger an immediate probe
+        /// How to recognise a "not the leader" response. It triggers an immediate probe, and the request is sent to the current leader.
         from_responses: Option<Sp<FromResponses>> = none;
-        /// per endpoint, jittered; 200 ms while no leader is known
+        /// How often each endpoint is probed, with jitter. While no leader is known, the interval drops to 200 ms.
         interval: Sp<Duration> = "1s" in (1, u32::MAX);
-        /// time limit for the response; a database then gets a second connection, and is silent after four times as long
+        /// The time limit for a probe. A database that misses it is also tried on a second connection, and counts as unresponsive after four times this long.
         timeout: Sp<Duration> = "500ms" in (1, u32::MAX);
-        /// time for which a claim to lead is valid without confirmation
+        /// How long a report that a member is the leader stays valid without being confirmed again.
         max_age: Option<Sp<Duration>> = none as "5s; 25s with patroni, where it must be between `loop_wait` and `ttl`" in (1, u32::MAX);
-        /// two claims at once; a registry source (etcd_key, kubernetes_lease, redis_lease) always decides first
+        /// Who gets writes if two members claim to be the leader (split brain). `highest_epoch` picks the higher epoch, and nobody in a tie. `keep_current` differs by keeping the current leader in a tie, and `reject_writes` always picks nobody. A registry takes precedence over all three.
         on_conflict: Sp<OnConflict> = "highest_epoch" as "highest_epoch; equal epochs: reject_writes";
-        /// hold writes (and `strong`/`leader` reads) while no leader is usable, then 503 `no_leader` + Retry-After; a duration is `max_wait`
+        /// How long writes, and `leader` or `strong` reads, wait in the proxy while there is no usable leader. They then get 503 `no_leader` with `Retry-After`.
         hold: Sp<Option<Hold>> = "10s";
-        /// share of the reads meant for replicas that the leader may answer instead; above it they wait, then 503 `behind`
+        /// Protects the leader by limiting the percentage of replica reads that may fall back to it. Further reads wait for a replica, and then get 503 `behind`.
         max_fallback_reads: Sp<Option<Percent>> = "off";
-        /// requests that are still running at a former leader
+        /// Whether requests that are still running on the former leader after a leader change may finish, or are aborted at once.
         old_leader_requests: Sp<OldLeaderRequests> = "finish";
-        /// request header with the current epoch, sent with writes so that the service can refuse an old one (fencing)
+        /// The header in which writes carry the current epoch, so that the service can reject those that were meant for a former leader (fencing).
         epoch_header: Sp<Option<HeaderName>> = "x-bellwether-epoch";
     }
 }
 
 object! {
-    /// Parameters that ask the leader for a linearizable read.
+    /// What the proxy adds to a [`strong` read](leadership.md#strong-reads) to request a linearizable read from the leader.
     StrongRead = "leader.strong_read" {
-        /// query parameters to set, such as `{ level: linearizable }`
+        /// The query parameters to set on the read, such as `{ level: linearizable }`.
         query: Option<Sp<Map<String>>> = none;
-        /// headers to set
+        /// The request headers to set on the read.
         headers: Option<Sp<Map<String>>> = none;
     }
 }
 
 object! {
-    /// Limits for writes that wait for a leader. A bare duration is `max_wait`.
+    /// During a [failover](leadership.md#failovers), the proxy holds writes until there is a new leader, instead of failing them. A request that exceeds one of these limits gets 503 `no_leader`. As a shorthand, you can give just the value of `max_wait`.
     Hold = "leader.hold", short max_wait {
-        /// longest wait. Unless this or `max_failover` is explicit, the time in which a primary only stalls does not count
+        /// How long each request may wait for a leader. Unless you set this or `max_failover` explicitly, time in which a database primary is [merely stalled](leadership.md#when-the-primary-stalls) does not count.
         max_wait: Sp<Duration> = "10s" as "10s; 1m with patroni";
-        /// number of waiting requests
+        /// The maximum number of requests that can wait for a leader.
         max_requests: Sp<u32> = "1000" as "1000; 1000000 with `postgres.pool`" in (1, 1_000_000);
-        /// size of what is kept of all waiting bodies together
+        /// The memory that the bodies of all waiting requests may use together.
         max_bytes: Sp<Size> = "16MiB";
-        /// larger bodies are refused. Without it any body waits: the proxy keeps up to 64 KiB, and the rest stays with the client
+        /// Requests with a larger body are rejected instead of held. By default, a body of any size can wait, because the proxy reads only its first 64 KiB in the meantime.
         max_body: Option<Sp<Size>> = none;
-        /// requests stop waiting when a failover takes longer
+        /// Once a failover has lasted this long, requests fail instead of waiting.
         max_failover: Sp<Option<Duration>> = "20s" as "20s; 1m with patroni; at least `max_wait`";
-        /// failovers that begin sooner after the last one are a series; requests wait for the first three only. 0s = they wait for all
+        /// Stops holding requests while the leader is flapping. Failovers that follow each other within this time form a series, and requests wait only for the first three. With `0s`, they wait for every failover.
         min_between: Sp<Duration> = "0s";
     }
 }
 
 object! {
-    /// Asks every endpoint over HTTP.
+    /// An HTTP probe that [queries each endpoint's role](leadership.md#what-the-service-must-provide). To say where a value is in the response, give a JSON pointer such as `/epoch`, or `header:NAME`. If you list several, the first one that is present is used.
     LeaderHttp = "leader.http" {
-        /// port for the probe
+        /// The port to probe, if it differs from the one that serves traffic.
         port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535);
-        /// path to request
-        path: Option<Sp<String>> = none as "req unless preset";
-        /// request method
+        /// The path at which each member reports its state.
+        path: Option<Sp<String>> = none as "required without a preset";
+        /// The HTTP method of the probe.
         method: Sp<Method> = "GET";
-        /// request body
+        /// The request body of the probe.
         body: Option<Sp<String>> = none;
-        /// request headers
+        /// Headers to send with the probe.
         headers: Option<Sp<Map<String>>> = none;
-        /// TLS for the probe
+        /// TLS settings for the probe.
         tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "cluster's";
-        /// condition for the leader; all entries of a list must be met
+        /// A member is the leader if its response meets all of these conditions.
         leader_when: Option<Sp<Many<Condition>>> = none as "{status: \"200-299\"}";
-        /// condition for replicas
+        /// A member that is not the leader is a replica if its response meets all of these conditions.
         replica_when: Option<Sp<Many<Condition>>> = none as "answered, 2xx, and not leader";
-        /// a replica gets no reads if one entry is met; it still counts for `ack`
+        /// A replica whose response meets any of these conditions gets no reads, but still counts for `ack`.
         reserved_when: Option<Sp<Many<Condition>>> = none;
-        /// a member that is neither leader nor replica has given up its claim to lead if one entry is met; other answers count as none
+        /// Applies to a response that shows neither a leader nor a replica. If it meets any of these conditions, the member has stepped down. Otherwise the response is ignored.
         idle_when: Option<Sp<Many<Condition>>> = none as "the answer has the values that `leader_when` reads";
-        /// JSON pointer(s) or `header:NAME`, first present wins; grows with every election; believed only from nodes that claim to lead
+        /// Where the response has the epoch, a number that grows with every election, such as a Raft term. It is trusted only from members that claim to be the leader.
         epoch: Option<Sp<Many<Pointer>>> = none;
-        /// members with a different value are ignored
+        /// Where the response has the ID of the replicated cluster. A member that reports a different ID is ignored.
         cluster_id: Option<Sp<Many<Pointer>>> = none;
-        /// further condition for a valid claim
+        /// A condition that shows that the response is up to date. A claim to be the leader counts only if it is met.
         fresh_when: Option<Sp<Condition>> = none;
-        /// replication position
+        /// Where the response has the replication position, a number that grows with every write.
         position: Option<Sp<Many<Pointer>>> = none;
-        /// the position of a replica counts only if this is met: for systems that report it before the data can be read
+        /// A replica's position counts only if the response meets this condition. Use it for systems that report a position before its data can be read.
         settled_when: Option<Sp<Condition>> = none;
-        /// identifies the history of the data, if replicas can lose writes: changes when a replica is promoted
+        /// Where the response has the ID of the data's history, which changes when a replica is promoted. It is for systems in which a failover can lose writes.
         timeline: Option<Sp<Many<Pointer>>> = none;
-        /// replication lag in milliseconds, if there are no positions
+        /// Where the response has the replication lag in milliseconds, for systems that report no position.
         lag_ms: Option<Sp<Many<Pointer>>> = none;
-        /// when the member last heard from its registry, in seconds since 1970; compared with `Date`, and `max_age` counts from then
+        /// Where the response has the Unix time, in seconds, at which the member last heard from its own registry. It is compared with the `Date` header, and `max_age` counts from that time.
         last_contact: Option<Sp<Many<Pointer>>> = none;
-        /// the leader goes on without its registry if one entry is met, so `last_contact` is ignored
+        /// Ignores `last_contact` if the response meets any of these conditions, which show that the leader is deliberately running without its registry.
         alone_when: Option<Sp<Many<Condition>>> = none;
     }
 }
 
 object! {
-    /// Asks every endpoint with a gRPC call: `health` or `method`. Pointers are paths of field numbers: `/1/3` is field 3 of the message in field 1.
+    /// A gRPC probe that queries each endpoint's role. Set either `health` or `method`. The proxy does not have your schema, so pointers into the response use field numbers: `/1/3` is field 3 of the message in field 1.
     LeaderGrpc = "leader.grpc" {
-        /// port for the probe
+        /// The port to probe, if it differs from the one that serves traffic.
         port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535);
-        /// a service name of `grpc.health.v1`: SERVING = leads, NOT_SERVING = follows
+        /// A service name to check with the gRPC health protocol. An endpoint that reports SERVING is the leader, and one that reports NOT_SERVING is a replica.
         health: Option<Sp<String>> = none;
-        /// any other unary method
+        /// A unary gRPC method to call instead of the health check, as `package.Service/Method`.
         method: Option<Sp<GrpcMethod>> = none;
-        /// request message, in base64
+        /// The serialised request message for `method`, in base64.
         request: Option<Sp<String>> = none as "empty";
-        /// TLS for the probe
+        /// TLS settings for the probe.
         tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "cluster's";
-        /// condition for the leader; all entries of a list must be met
+        /// A member is the leader if its response meets all of these conditions.
         leader_when: Option<Sp<Many<Condition>>> = none as "the call succeeds";
-        /// condition for replicas
+        /// A member that is not the leader is a replica if its response meets all of these conditions.
         replica_when: Option<Sp<Many<Condition>>> = none as "answered, and not leader";
-        /// as in `http`
+        /// A replica whose response meets any of these conditions gets no reads, but still counts for `ack`.
         reserved_when: Option<Sp<Many<Condition>>> = none;
-        /// as in `http`
+        /// Applies to a response that shows neither a leader nor a replica. If it meets any of these conditions, the member has stepped down. Otherwise the response is ignored.
         idle_when: Option<Sp<Many<Condition>>> = none;
-        /// as in `http`
+        /// Where the response has the epoch, a number that grows with every election, such as a Raft term. It is trusted only from members that claim to be the leader.
         epoch: Option<Sp<Many<Pointer>>> = none;
-        /// as in `http`
+        /// Where the response has the ID of the replicated cluster. A member that reports a different ID is ignored.
         cluster_id: Option<Sp<Many<Pointer>>> = none;
-        /// as in `http`
+        /// A condition that shows that the response is up to date. A claim to be the leader counts only if it is met.
         fresh_when: Option<Sp<Condition>> = none;
-        /// as in `http`
+        /// Where the response has the replication position, a number that grows with every write.
         position: Option<Sp<Many<Pointer>>> = none;
-        /// as in `http`
+        /// A replica's position counts only if the response meets this condition. Use it for systems that report a position before its data can be read.
         settled_when: Option<Sp<Condition>> = none;
-        /// as in `http`
+        /// Where the response has the ID of the data's history, which changes when a replica is promoted. It is for systems in which a failover can lose writes.
         timeline: Option<Sp<Many<Pointer>>> = none;
-        /// as in `http`
+        /// Where the response has the replication lag in milliseconds, for systems that report no position.
         lag_ms: Option<Sp<Many<Pointer>>> = none;
     }
 }
 
 object! {
-    /// A condition for a response.
+    /// A condition on the response to a leader probe, such as `{ json: /role, equals: leader }`. It tests the status, or a value that you select with `json` or `header`.
     Condition = "condition" {
-        /// responses with these statuses
+        /// The response must have one of these HTTP statuses.
         status: Option<Sp<Many<StatusRange>>> = none;
-        /// with one of equals, in, matches, equals_json
+        /// A JSON pointer that selects the value to test. Without a comparison such as `equals`, the value must be present and not null, false, 0 or empty.
         json: Option<Sp<Pointer>> = none;
-        /// the value
+        /// The selected value must equal this one.
         equals: Option<Sp<AnyValue>> = none;
-        /// one of the values
+        /// The selected value must be one of these.
         one_of @ "in": Option<Sp<List<AnyValue>>> = none;
-        /// a regex, for the whole value
+        /// The whole selected value must match this regex.
         matches: Option<Sp<RegexText>> = none;
-        /// compare two fields of the same answer
+        /// The selected value must equal the field at this pointer in the same response.
         equals_json: Option<Sp<Pointer>> = none;
-        /// the value is the host of this endpoint; ports are ignored
+        /// The selected value must be the host of the endpoint that was probed. Ports are ignored.
         equals_self: Option<Sp<bool>> = none;
-        /// the value is missing, null, false, 0 or empty; without any comparison it must be none of these
+        /// The selected value must be missing, null, false, 0 or empty.
         is_unset: Option<Sp<bool>> = none;
-        /// with equals, in or matches
+        /// Selects a response header to test with `equals`, `in` or `matches`.
         header: Option<Sp<HeaderName>> = none;
     }
 }
 
 object! {
-    /// Redis Sentinels that name the primary.
+    /// The [Redis Sentinels](databases.md#redis-and-sentinel) that tell the proxy which server is the primary.
     LeaderSentinel = "leader.sentinel" {
-        /// all Sentinels; a majority must answer. They are asked every 100 ms, or every `interval` if that is shorter
+        /// The addresses of all Sentinels, of which a majority must respond. They are queried every 100 ms, or every `leader.interval` if that is shorter.
         addresses: Sp<Many<ConfigAddress>> = "[]" as "required without `cluster`";
-        /// cluster whose endpoints are the Sentinels, in place of `addresses`
+        /// The name of a cluster whose endpoints are the Sentinels, as an alternative to `addresses`.
         cluster: Option<Sp<String>> = none;
-        /// name of the primary there, such as `mymaster`
+        /// The name under which the Sentinels monitor the primary, such as `mymaster`.
         name: Sp<String> = req;
-        /// user of the Sentinels; needs `password`
+        /// The user with which the proxy logs in to the Sentinels. It requires `password`.
         user: Option<Sp<String>> = none;
-        /// sent only to Sentinels that require one
+        /// The password for the Sentinels. It is sent only to those that require one.
         password: Option<Sp<Secret>> = none as "user and password of `leader`";
-        /// TLS for the Sentinels
+        /// TLS settings for connections to the Sentinels.
         tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "that of `leader`";
     }
 }
 
 object! {
-    /// A name that resolves to the leader.
+    /// Finds the leader through DNS. The answer can be as old as its TTL.
     LeaderDns = "leader.dns" {
-        /// the name
+        /// A DNS name that resolves to the address of the current leader.
         name: Sp<String> = req;
     }
 }
 
 object! {
-    /// A Kubernetes lease.
+    /// A Kubernetes Lease whose holder is the cluster's leader.
     LeaderLease = "leader.lease" {
-        /// name of the lease
+        /// The name of the Lease.
         name: Sp<String> = req;
-        /// namespace of the lease
-        namespace: Option<Sp<String>> = none as "own";
-        /// the API server
+        /// The namespace of the Lease.
+        namespace: Option<Sp<String>> = none as "the proxy's own";
+        /// The URL of the Kubernetes API server.
         server: Option<Sp<Url>> = none as "that of the proxy's own cluster";
-        /// file with the token for it, read again regularly
+        /// A file with the bearer token for the API server. It is read again regularly.
         token: Option<Sp<FilePath>> = none as "the service account's; none for another `server`";
-        /// authorities that sign its certificate
+        /// A file with the CA certificates that verify the API server.
         ca: Option<Sp<FilePath>> = none as "the service account's; system roots for another `server`";
     }
 }
 
 object! {
-    /// A key in etcd.
+    /// A key in etcd whose value [names the cluster's leader](leadership.md#registries).
     LeaderEtcdKey = "leader.etcd_key" {
-        /// addresses of etcd, such as `http://10.0.0.1:2379`; if one does not respond, the next one is asked
+        /// The URLs of the etcd servers, such as `http://10.0.0.1:2379`. If one does not respond, the next is tried.
         endpoints: Sp<List<String>> = req;
-        /// `/service/main/leader`
+        /// The key whose value names the leader, such as `/service/main/leader`.
         key: Sp<String> = req;
-        /// content of the value: an address, with or without a port, or the label `name` of an endpoint
+        /// Whether the key's value is compared with each endpoint's address, with or without the port, or with its `name` label.
         matches @ "match": Sp<KeyMatch> = "address";
-        /// `key` is the prefix of the keys of an election, one per candidate; the oldest leads
+        /// Treats `key` as the prefix of an etcd election, in which each candidate has a key and the oldest key names the leader.
         election: Sp<bool> = "false";
-        /// for addresses that begin with `https://`
+        /// TLS settings for `endpoints` that use HTTPS.
         tls: Sp<ClusterTls> = "true" as "system roots";
-        /// user that may read the key, if etcd requires one
+        /// An etcd user that may read the key, if etcd requires authentication.
         user: Option<Sp<String>> = none;
-        /// password of that user
+        /// The password for `user`.
         password: Option<Sp<Secret>> = none;
     }
 }
 
 object! {
-    /// A lease in Redis: a key that expires unless its holder renews it.
+    /// A [lease in Redis](leadership.md#a-lease-in-redis), which is a key that names the leader and expires unless the leader renews it.
     LeaderRedisLease = "leader.redis_lease" {
-        /// the primary of Redis, or any member of a Redis Cluster; if one does not respond, the next one is asked
+        /// The address of the Redis primary, or of any member of a Redis Cluster. If you list several and one does not respond, the next is tried.
         address: Sp<Many<ConfigAddress>> = req;
-        /// the addresses are Sentinels, which know the primary by this name, such as `mymaster`
+        /// Treats the addresses as Redis Sentinels, and asks them for the primary with this name, such as `mymaster`.
         sentinel: Option<Sp<String>> = none;
-        /// `leader`; in a Redis Cluster `{db}:leader`, so that key and counter are in one slot
+        /// The key whose value names the leader. In a Redis Cluster, use a hash tag as in `{db}:leader`, so that it is in the same slot as `fence`.
         key: Sp<String> = req;
-        /// counter that the holder increments when it acquires the lease
+        /// The key of a counter that each new holder of the lease increments. Its value is the leader's epoch.
         fence: Option<Sp<String>> = none as "the key and `:fence`";
-        /// content of the value, as for `etcd_key`
+        /// Whether the key's value is compared with each endpoint's address, with or without the port, or with its `name` label.
         matches @ "match": Sp<KeyMatch> = "address";
-        /// user that may read both keys; needs `password`
+        /// A Redis ACL user that may read `key` and `fence`. It requires `password`.
         user: Option<Sp<String>> = none as "the default user";
-        /// password of that user
+        /// The password with which the proxy logs in to Redis.
         password: Option<Sp<Secret>> = none;
-        /// for Sentinels too
+        /// TLS settings for connections to Redis and to any Sentinels.
         tls: Sp<Option<ClusterTls>> = "off";
     }
 }
 
 object! {
-    /// Responses by which a member refuses a request because it does not lead. The request was not executed then, and is sent to the current leader.
+    /// Defines the responses with which a member [refuses a request](leadership.md#responses-that-refuse-a-request) because it is not the leader. Such a refusal proves that the request was not executed, so the proxy sends it to the current leader, even if it is a write.
     FromResponses = "leader.from_responses" {
-        /// a redirect to another member is a refusal; other redirects are passed on
+        /// Treats a redirect to another member of the cluster as a refusal. Other redirects are passed on to the client.
         redirect: Sp<bool> = "true";
-        /// statuses of such redirects
+        /// The statuses with which a member redirects requests to the leader.
         redirect_status: Option<Sp<Many<StatusRange>>> = none as "307, 308; `rqlite`: 301 too";
-        /// header naming the leader
+        /// The response header in which a member names the current leader.
         header: Option<Sp<HeaderName>> = none;
-        /// statuses that are a refusal
+        /// The HTTP statuses that mean "not the leader".
         not_leader_status: Sp<Many<StatusRange>> = "[421]" as "421; `etcd`: none";
-        /// gRPC statuses that are a refusal, such as `failed_precondition`; with `grpc_contains` both must match
+        /// The gRPC statuses that mean "not the leader", such as `failed_precondition`. If you also set `grpc_contains`, both must match.
         grpc_status: Option<Sp<Many<GrpcStatus>>> = none;
-        /// texts in the message or details of a failed gRPC call that make it a refusal
-        grpc_contains: Option<Sp<Many<String>>> = none as "`etcd`: its error";
-        /// texts that make a response a refusal, whatever its status, if its `Content-Length` is at most 4 KiB (a 5xx needs none); clients must not be able to place them there
-        body_contains: Option<Sp<Many<String>>> = none as "`webdis`: its error";
-        /// the same, for statuses from 500 on only
-        error_contains: Option<Sp<Many<String>>> = none as "`etcd`, `vault`: their errors";
-        /// statuses with which a replica refuses a read because it lacks what the client has seen; the read goes to the leader
+        /// A failed gRPC call is a refusal if its message or details contain one of these texts.
+        grpc_contains: Option<Sp<Many<String>>> = none as "set by the `etcd` preset";
+        /// A response with any status is a refusal if its body contains one of these texts. It must have a `Content-Length` of at most 4 KiB, although a 5xx may omit that header. Choose texts that clients cannot get into a response, or a write could run twice.
+        body_contains: Option<Sp<Many<String>>> = none as "set by the `webdis` preset";
+        /// Works like `body_contains`, but only for responses with a 5xx status.
+        error_contains: Option<Sp<Many<String>>> = none as "set by the `etcd` and `vault` presets";
+        /// The statuses with which a replica shows that it cannot serve a read, for example because it lags. The read is then repeated on the leader.
         behind_status: Option<Sp<Many<StatusRange>>> = none as "500-599 where endpoints name a `database`; `vault`: 412";
-        /// `fly-replay` is a refusal, unless it names another app
+        /// Treats a response with a `fly-replay` header as a refusal, unless the header names another app.
         fly_replay: Sp<bool> = "true";
     }
 }

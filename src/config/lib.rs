@@ -104,51 +104,51 @@ words! {
 }
 
 object! {
-    /// The whole file.
+    /// The top-level keys of a Bellwether configuration file.
     Config = "root" {
-        /// format version; a newer number is refused with an upgrade hint
+        /// The version of the configuration format. A file with a newer version than the executable supports is rejected.
         version: Sp<u32> = "1";
-        /// changes a few defaults (limits, drain, trust)
+        /// Selects the defaults for client limits, graceful shutdown and trust. Use `edge` for a proxy that faces outside clients, and `sidecar` for one that runs next to a single application.
         profile: Sp<Profile> = "edge" as "edge; sidecar with `mesh`";
-        /// more files, relative to this file; a pattern such as `conf.d/*.yaml` may match none
+        /// Other configuration files to load, relative to this one. A glob such as `conf.d/*.yaml` is allowed to match no file.
         include: Option<Sp<Many<String>>> = none;
-        /// addresses that accept connections, by name
+        /// The addresses on which the proxy accepts connections, each under a name that you choose.
         listeners: Sp<Map<Listener>> = "{}" as "required";
-        /// first match wins
+        /// The rules that decide what happens to each HTTP request. They are tried in order, and the first match wins.
         routes: Sp<List<Route>> = "[]" as "required unless every listener is `tcp`";
-        /// who may call through the inbound listeners of a `mesh`, whatever the routes say
+        /// Authorization rules for the inbound listeners of a `mesh`. A caller must pass them whichever route it matches.
         caller_rules: Sp<List<mesh::CallerRule>> = "[]";
-        /// groups of endpoints, by name
+        /// The groups of backend servers to which traffic is sent, each under a name that you choose.
         clusters: Sp<Map<Cluster>> = "{}";
-        /// named bundles, used by `policy:`
+        /// Named sets of route settings, such as timeouts and retries, which a route can reuse with `policy: NAME`.
         policies: Sp<Map<Policy>> = "{}";
-        /// settings for every route and cluster
+        /// Settings that every route and cluster inherits unless it overrides them.
         defaults: Sp<Defaults> = "{}";
-        /// SPIFFE agent or files with the proxy's own certificate, for `tls.spiffe`
+        /// Where the proxy gets its own SPIFFE certificate, which `tls.spiffe` uses for mutual TLS.
         identity: Option<Sp<tls::IdentitySource>> = none;
-        /// balancing and mutual TLS for all captured calls in Kubernetes; `permissive` or `strict`
+        /// Runs the proxy as a service-mesh sidecar in Kubernetes, which adds load balancing and mutual TLS to its pod's traffic.
         mesh: Sp<Option<mesh::Mesh>> = "off";
-        /// metrics, logs, traces
+        /// Settings for metrics, logs and distributed tracing.
         telemetry: Sp<Telemetry> = "{}";
-        /// API and dashboard
+        /// The listener that serves the admin API, the dashboard and the metrics.
         admin: Sp<Option<Admin>> = "{}" as "on, loopback";
-        /// threads, drain, reload
+        /// Settings of the proxy process, such as worker threads, graceful shutdown and reloading.
         runtime: Sp<Runtime> = "{}";
-        /// state shared between proxies
+        /// Lets several proxies share rate limits, session tokens and leader elections.
         fleet: Sp<Option<Fleet>> = "off";
-        /// where transactions are stored
+        /// Where the progress of distributed transactions is stored. It is required if any route has a `transaction`.
         transactions: Option<Sp<Transactions>> = none;
-        /// run by `check` and before every reload
+        /// Sample requests with their expected routing. They are verified by `bellwether check` and before every reload.
         tests: Sp<List<Test>> = "[]";
     }
 }
 
 object! {
-    /// Settings for every route and cluster.
+    /// Settings that every route and cluster inherits unless it overrides them.
     Defaults = "defaults" {
-        /// applies to every route
+        /// Default settings for every route.
         route: Option<Sp<Policy>> = none;
-        /// applies to every cluster (endpoints and discovery not allowed here)
+        /// Default settings for every cluster. `endpoints` and `discovery` are not allowed here.
         cluster: Option<Sp<Cluster>> = none;
     }
 }

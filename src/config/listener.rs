@@ -42,75 +42,75 @@ words! {
 }
 
 object! {
-    /// An address on which the proxy accepts connections. A bare value is the address.
+    /// A listener accepts client connections on one address, and serves HTTP unless you configure another protocol. As a shorthand, you can give just the value of `address`.
     Listener = "listener", short address {
-        /// `host:port`, `:port` = all interfaces, `unix:`
+        /// The address to listen on: `host:port`, `:port` for all interfaces, or `unix:PATH` for a Unix socket.
         address: Sp<ConfigAddress> = req;
-        /// drain order, metrics label, default attachment of routes
+        /// Whether the listener receives calls to your application (`inbound`) or calls that the application makes (`outbound`). Routes apply to inbound listeners by default, and outbound listeners close last in a shutdown.
         direction: Sp<Direction> = "inbound";
-        /// http2 includes cleartext prior knowledge; WebSocket and gRPC included. [http3](http3.md) needs `tls`, and uses the port for UDP too
+        /// The HTTP versions that clients may use. WebSocket and gRPC need no entry of their own, and `http2` also works without TLS (prior knowledge). [HTTP/3](http3.md) requires `tls`, and opens the same port for UDP.
         protocols: Sp<Many<Protocol>> = "[http1, http2]";
-        /// layer-4 pass-through instead of HTTP
+        /// Forwards plain TCP connections (layer 4) instead of serving HTTP.
         tcp: Option<Sp<ListenerTcp>> = none;
-        /// [PostgreSQL](postgres.md) instead of HTTP
+        /// Serves the [PostgreSQL protocol](postgres.md) instead of HTTP.
         postgres: Option<Sp<ListenerPostgres>> = none;
-        /// TLS for clients
+        /// Terminates TLS on connections from clients.
         tls: Sp<Option<ListenerTls>> = "off";
-        /// [treats connections by the name](sni.md) that their TLS handshake asks for
+        /// [Routes TLS connections by the server name](sni.md) (SNI) in their handshake, with or without decrypting them.
         sni: Option<Sp<List<SniEntry>>> = none;
-        /// v1/v2, only from `trusted_proxies`
+        /// Whether connections begin with a PROXY protocol header (v1 or v2), in which a load balancer reports the client's address. It is accepted only from `trusted_proxies`.
         proxy_protocol: Sp<ProxyProtocolIn> = "off";
-        /// peers whose X-Forwarded-*, Forwarded, PROXY header and x-bellwether-* are believed; `[]` also ends the trust between sidecars
+        /// The addresses of the load balancers or proxies in front of this one, whose `X-Forwarded-*`, `Forwarded`, `x-bellwether-*` and PROXY protocol headers are trusted. `[]` also turns off the default trust between sidecars.
         trusted_proxies: Option<Sp<Many<Cidr>>> = none;
-        /// header in which `trusted_proxies` name the client, such as `x-real-ip` or `cf-connecting-ip`
+        /// The header in which `trusted_proxies` report the client's IP address, such as `x-real-ip` or `cf-connecting-ip`.
         client_ip_header: Option<Sp<HeaderName>> = none as "X-Forwarded-For, else Forwarded";
-        /// takes connections that `bellwether capture install` redirects, and no others
+        /// Makes this a transparent proxy listener, which accepts only connections that are redirected by the firewall rules of `bellwether capture install`.
         original_destination: Sp<Option<OriginalDestination>> = "off";
-        /// timeouts for clients
+        /// Timeouts for slow or idle clients.
         timeouts: Sp<ListenerTimeouts> = "{}";
-        /// limits for clients
+        /// Limits on the connections and requests of clients.
         limits: Sp<ListenerLimits> = "{}";
-        /// forwards `/a//b` as `/a/b` instead of as it was sent; routes match either way
+        /// Merges repeated slashes before forwarding, so that the service gets `/a//b` as `/a/b`. Routes match the merged path either way.
         merge_slashes: Sp<bool> = "false";
-        /// amount of detail in error responses of the proxy
+        /// How much the proxy's own error responses reveal. `minimal` gives the status, reason and request ID, `standard` adds an explanation, and `full` adds internal details such as the cluster and the underlying error.
         error_detail: Sp<ErrorDetail> = "standard";
-        /// writes requests to the access log
+        /// Whether this listener's requests are written to the access log.
         access_log: Sp<bool> = "true";
     }
     later LaterListener in protocols {
-        /// addresses that may connect, such as [a CDN's](edge.md#accepting-only-a-cdn); compared with the connection itself, never with a forwarded address
+        /// The only addresses that may connect, such as [those of your CDN](edge.md#accepting-only-a-cdn). This checks the source of the connection itself, never a forwarded client address.
         accept_from: Option<Sp<Many<Cidr>>> = none as "any";
     }
 }
 
 object! {
-    /// A listener for captured connections.
+    /// Settings for [captured connections](capture.md), which were addressed to another server and which firewall rules have redirected to the proxy. Set it to `true` to use the defaults.
     OriginalDestination = "listener.original_destination", short_true true {
-        /// destination ports whose connections get the listener's `tls` and routes
+        /// The destination ports whose traffic is treated as HTTP, so that the listener's `tls` and routes apply to it.
         http_ports: Sp<Many<u32>> = "[80, 8080]";
-        /// requests without a route: pass = to their original destination, refuse = 404
+        /// What happens to a request that matches no route. `pass` forwards it to its original destination, and `refuse` responds with 404.
         unrouted: Sp<PassOrRefuse> = "pass";
-        /// connections to other ports: pass = as bytes to their original destination, without `tls`; refuse = reset
+        /// What happens to connections to ports outside `http_ports`. `pass` forwards them as plain TCP to their original destination, without applying `tls`, and `refuse` resets them.
         other_ports: Sp<PassOrRefuse> = "pass" as "pass; refuse on an inbound listener that requires client certificates";
     }
 }
 
 object! {
-    /// A layer-4 listener.
+    /// [TCP load balancing](tcp.md), which forwards each connection to one endpoint without interpreting its data.
     ListenerTcp = "listener.tcp" {
-        /// cluster that gets the connections; this or `weighted_clusters` is required
+        /// The cluster that receives the connections. Either this or `weighted_clusters` is required.
         cluster: Option<Sp<String>> = none;
-        /// name → weight; each connection goes to one of them
+        /// Splits the connections between several clusters. Each entry maps a cluster's name to its relative weight.
         weighted_clusters: Option<Sp<Map<u32>>> = none;
-        /// addresses that may connect; other connections are closed
+        /// The client addresses that may connect. Connections from other addresses are reset.
         allow: Sp<AllowList<Cidr>> = "off";
-        /// for clusters with a `leader`: write = leader, read = per `consistency`
+        /// Where connections go if the cluster has a `leader`. `write` sends them to the leader, and `read` to an endpoint that meets `consistency`.
         operation: Sp<Operation> = "write";
-        /// guarantee for `operation: read`; `read_your_writes` and `monotonic` are not possible
+        /// How fresh a replica's data must be with `operation: read`. The levels `read_your_writes` and `monotonic` are not available for TCP.
         consistency: Sp<Consistency> = "eventual";
-        /// time without a byte in either direction
+        /// Closes a connection after this long without data in either direction.
         idle_timeout: Sp<Option<Duration>> = "1h" in (1, u32::MAX);
-        /// close = reset connections to a former leader, like HAProxy's `on-marked-down shutdown-sessions`
+        /// What happens to open TCP connections to a former leader. `close` resets them so that clients reconnect to the new one, like HAProxy's `on-marked-down shutdown-sessions`, and `keep` leaves them open.
         on_leader_change: Sp<OnLeaderChange> = "close";
     }
 }
@@ -124,57 +124,57 @@ impl ListenerTcp {
 }
 
 object! {
-    /// Connections that ask for certain names. The most specific name counts. A bare value is `names`.
+    /// Each entry handles the TLS connections for certain [server names (SNI)](sni.md). The entry with the most specific name wins, whatever the order. As a shorthand, you can give just the value of `names`.
     SniEntry = "listener.sni", short names {
-        /// exact or `"*.example.com"`
-        names: Option<Sp<Many<HostPatternText>>> = none as "all others, and no name";
-        /// passes the connections on as bytes
+        /// The server names that this entry matches, either exactly or with a wildcard such as `"*.example.com"`.
+        names: Option<Sp<Many<HostPatternText>>> = none as "all other names, and connections without SNI";
+        /// Forwards these connections to a cluster as TCP. They stay encrypted (TLS passthrough) unless you set `terminate`.
         tcp: Option<Sp<ListenerTcp>> = none as "the listener serves them";
-        /// ends TLS with the listener's `tls`, and passes on the decrypted bytes
+        /// Terminates TLS with the listener's `tls` settings, and forwards the decrypted data.
         terminate: Sp<bool> = "false";
-        /// protocols that `terminate` negotiates, such as `postgresql`
+        /// The application protocols that are negotiated by ALPN when `terminate` is on, such as `postgresql`.
         alpn: Option<Sp<Many<String>>> = none;
-        /// client certificates for these names alone
+        /// Client certificate settings for these names, which replace those of the listener.
         client_auth: Option<Sp<super::tls::ClientAuth>> = none as "that of the listener";
     }
 }
 
 object! {
-    /// Timeouts for clients.
+    /// These timeouts keep slow or idle clients from tying up the proxy. The time that a service gets to respond is the route's `timeout`.
     ListenerTimeouts = "listener.timeouts" {
-        /// from accepting the connection to the end of the handshake
+        /// How long a client has to complete the TLS handshake after its connection was accepted.
         tls_handshake: Sp<Duration> = "10s" in (1, u32::MAX);
-        /// from the first byte to the end of the request headers
+        /// How long a client has to send all request headers, counted from their first byte.
         headers: Sp<Duration> = "10s" in (1, u32::MAX);
-        /// between bytes of the request body, until the response begins; not for gRPC
+        /// How long a client may pause while it sends a request body. This applies until the response begins, and not to gRPC.
         body_idle: Sp<Option<Duration>> = "60s" in (1, u32::MAX);
-        /// slower uploads are ended after 5s of waiting, until the response begins; not for gRPC. auto = up to 240B/s, and only while capacity is short
+        /// The minimum upload speed. A slower upload is ended after 5 s of waiting, unless the response has begun or the request is gRPC. `auto` requires at most 240 bytes per second, and only while capacity is short.
         body_rate: Sp<Option<WordOr<Auto, ByteRate>>> = "auto" in (1, u32::MAX);
-        /// time for which an idle connection stays open
+        /// How long an idle client connection is kept open for another request.
         keep_alive: Sp<Duration> = "75s" in (1, u32::MAX);
-        /// then the client gets GOAWAY or `Connection: close`, at slightly random times
+        /// The age at which a client is told to reconnect, with GOAWAY or `Connection: close`. Jitter keeps clients from all reconnecting at once.
         max_connection_age: Sp<Option<Duration>> = "off" in (1, u32::MAX);
     }
 }
 
 object! {
-    /// Limits for clients.
+    /// These limits keep clients from exhausting the proxy's resources. [Limits](limits.md) describes what a client sees when it exceeds one.
     ListenerLimits = "listener.limits" {
-        /// open connections of the listener
+        /// The maximum number of open client connections on this listener.
         max_connections: Sp<Option<u32>> = "65536" in (1, 10_000_000);
-        /// open connections of one client address; `trusted_proxies` are not counted. auto = 256, and more while it has fewer than are free
-        max_connections_per_ip: Sp<Option<WordOr<Auto, u32>>> = "auto" as "auto edge, off sidecar" in (1, 10_000_000);
-        /// target and all headers of a request together
+        /// The maximum number of open connections from one IP address, except for `trusted_proxies`. `auto` allows 256, and more as long as the address holds fewer connections than the listener still has free.
+        max_connections_per_ip: Sp<Option<WordOr<Auto, u32>>> = "auto" as "auto; off with `profile: sidecar`" in (1, 10_000_000);
+        /// The maximum combined size of a request's URL and headers.
         max_header_size: Sp<Size> = "64KiB";
-        /// number of request headers
+        /// The maximum number of headers in a request.
         max_headers: Sp<u32> = "100" in (1, 10_000);
-        /// larger request bodies are refused
+        /// The maximum size of a request body. Larger requests get 413. A route can override this limit.
         max_body_size: Sp<Option<Size>> = "off";
-        /// concurrent streams of an HTTP/2 or HTTP/3 connection
-        max_concurrent_streams: Sp<u32> = "128" as "128 edge, 10000 sidecar" in (1, 1_000_000);
-        /// requests that an HTTP/2 or HTTP/3 connection may cancel at once in 10s; with more it is closed if they are half of its requests
+        /// The maximum number of concurrent requests on one HTTP/2 or HTTP/3 connection.
+        max_concurrent_streams: Sp<u32> = "128" as "128; 10000 with `profile: sidecar`" in (1, 1_000_000);
+        /// Protects against rapid reset attacks. An HTTP/2 or HTTP/3 connection is closed if it cancels more than this many newly started requests in 10 s, and they make up at least half of its requests.
         max_cancelled_requests: Sp<Option<u32>> = "1000" in (1, 1_000_000);
-        /// requests after which a connection is closed
+        /// Closes a client connection after it has carried this many requests.
         max_requests_per_connection: Sp<Option<u32>> = "off" in (1, u32::MAX);
     }
 }

@@ -17,49 +17,47 @@ words! {
 }
 
 object! {
-    /// Balancing and mutual TLS for all captured calls in a Kubernetes cluster. A bare word is the mode.
+    /// Runs the proxy as a [service-mesh](mesh.md) sidecar in Kubernetes, which adds load balancing and mutual TLS to its pod's traffic. As a shorthand, you can give just the value of `mode`.
     Mesh = "mesh", short mode {
-        /// permissive = mutual TLS where both pods have a sidecar; strict = no plain text from anywhere, and none to pods
+        /// `permissive` uses mutual TLS if both pods have a sidecar, and plain text otherwise. `strict` refuses inbound plain text, and sends none to pods that are not listed in `plain_text`.
         mode: Sp<MeshMode> = req;
-        /// Services and pods without a sidecar that a strict one may call, as `NAME.NAMESPACE`; `*` stands for either part
+        /// The Services and pods without a sidecar that may still be called in `strict` mode. Write `NAME.NAMESPACE`, where either part can be `*`.
         plain_text: Sp<Many<String>> = "[*.kube-system]" as "`\"*.kube-system\"`";
-        /// addresses that pods and Services can have; calls to others are passed on without a question to the API server
+        /// The address ranges of your pods and Services. Calls to other addresses are passed through without being looked up in Kubernetes.
         networks: Sp<Many<Cidr>> = "[10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, fc00::/7]" as "private addresses";
-        /// time without a connection after which a Service is no longer followed
+        /// The sidecar starts watching a Service when it is first called, and stops after this long without a connection to it.
         idle_timeout: Sp<Duration> = "10m" in (1_000, u32::MAX);
-        /// namespace of this pod
+        /// The namespace of the sidecar's own pod.
         namespace: Option<Sp<String>> = none as "that of the service account";
-        /// the API server
+        /// The URL of the Kubernetes API server.
         server: Option<Sp<Url>> = none as "that of the proxy's own cluster";
-        /// file with the token for it
+        /// A file with the bearer token for the API server.
         token: Option<Sp<FilePath>> = none as "the service account's; none for another `server`";
-        /// authorities that sign its certificate
+        /// A file with the CA certificates that verify the API server.
         ca: Option<Sp<FilePath>> = none as "the service account's; system roots for another `server`";
     }
 }
 
 object! {
-    /// A cluster for a Service of a mesh. It takes only the defaults that a followed Service takes, its routes have only the
-    /// timeouts that are written, and with a `leader` their `consistency` is `leader` by default. A bare value is `name`.
+    /// Makes a cluster stand for a Kubernetes Service in a mesh. It then inherits only the defaults that apply to the Services which a sidecar discovers by itself. Its routes have only the timeouts that you set explicitly, and if it has a `leader`, their `consistency` defaults to `leader`. As a shorthand, you can give just the value of `name`.
     ClusterService = "cluster.service", short name {
-        /// `NAME.NAMESPACE:PORT` whose captured calls the cluster gets
+        /// The Service port whose traffic goes to this cluster, as `NAME.NAMESPACE:PORT`.
         name: Option<Sp<String>> = none as "only routes use it";
-        /// only the pods on this node
+        /// Uses only the Service's pods on the same node as the proxy.
         node_local: Sp<bool> = "false";
-        /// serves these calls as a listener for PostgreSQL does
+        /// Handles connections to the Service as a PostgreSQL listener does.
         postgres: Option<Sp<super::postgres::ListenerPostgres>> = none;
     }
 }
 
 object! {
-    /// A call must pass each set of these rules, and is then routed as without them. Within a set the first rule that matches
-    /// decides. A connection that is not read as HTTP must pass all rules for its port, up to one with only `match.port`.
+    /// An authorization rule for inbound calls in a mesh, which has no effect on routing. Rules are grouped into sets, and a call must pass every set. Within a set, the first matching rule decides. A connection that is not parsed as HTTP could carry any request, so it must pass all rules for its port, up to the first that has only `match.port`.
     CallerRule = "caller_rule" {
-        /// name of the set
+        /// The name of the set to which this rule belongs.
         set: Sp<String> = req;
-        /// as for a route, without `host`, `client_ip`, `peer` and `service`; `port` is that of the container
+        /// The requests to which the rule applies. It works like a route's `match` without `host`, `client_ip`, `peer` and `service`, and `port` is the container's port.
         matches @ "match": Sp<super::route::RouteMatch> = "{}" as "everything";
-        /// SPIFFE IDs that may call
+        /// The SPIFFE IDs of the callers that may make these requests.
         peers: Option<Sp<Many<String>>> = none as "anybody";
     }
 }

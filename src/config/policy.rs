@@ -97,55 +97,55 @@ words! {
 }
 
 object! {
-    /// Settings of routes.
+    /// These settings control how a route handles its requests. You can put them directly on a route, in a named entry of `policies`, or in `defaults.route`.
     Policy = "policy" {
-        /// time for the service: to read the next byte of an upload, and from the last byte to its response, including retries. auto = 60s, off for gRPC. Unless written, it is off for `leader: consul`
+        /// How long the service has from the end of the request to its response headers, including retries. It also limits how long the service may stop reading an upload. `auto` is 60 s, with no limit for gRPC. With `leader: consul`, it is off by default.
         timeout: Sp<Option<WordOr<Auto, Duration>>> = "auto" in (1, u32::MAX);
-        /// time without a byte in either direction after the response has begun. auto = 5m, 1h for streams, gRPC and upgrades
+        /// How long a response that has begun may go without data in either direction. `auto` is 5 minutes, or 1 hour for streams, gRPC and upgrades such as WebSocket.
         idle_timeout: Sp<Option<WordOr<Auto, Duration>>> = "auto" in (1, u32::MAX);
-        /// time for the whole request and response
+        /// The time limit for the whole exchange, including the upload and the response body.
         max_duration: Sp<Option<Duration>> = "off" in (1, u32::MAX);
-        /// retries on other endpoints; a bare number is `num_retries`
+        /// Retries failed requests, on another endpoint if there is one. A number sets the maximum number of retries.
         retry: Sp<Option<Arc<Retry>>> = "1";
-        /// refuses requests at once while the service is down
+        /// Rejects requests immediately with 503 while the service is down, instead of sending it more.
         circuit_breaker: Sp<Option<Arc<CircuitBreaker>>> = "{}" as "on";
-        /// clients that may use the route: addresses, users, a login service or tokens; one entry of a list is enough
+        /// Restricts access by IP address, client certificate, password, authentication service or JWT. If you give a list, a request has to satisfy any one entry.
         allow: Sp<AllowList<AllowEntry>> = "off";
-        /// lets pages of other origins call the route; a bare value is the origin
+        /// Lets web pages on other origins call the route (CORS). A single value is the origin to allow.
         cors: Sp<Option<Arc<Cors>>> = "off";
-        /// compresses responses with gzip or zstd
+        /// Compresses responses with gzip or zstd.
         compression: Sp<Option<Arc<Compression>>> = "off";
-        /// buffers requests and responses, for services that a slow client would block
+        /// Buffers requests and responses, so that slow clients do not tie up the service's workers.
         buffer: Sp<Option<Arc<super::content::Buffer>>> = "off";
-        /// false leaves the route's requests out of the access log
+        /// Whether the route's requests are written to the access log.
         access_log: Sp<bool> = "true";
-        /// changes to request headers, together with inherited ones
+        /// Sets, adds or removes request headers. Inherited edits still apply, unless you set this to `off`.
         request_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
-        /// changes to response headers, together with inherited ones
+        /// Sets, adds or removes response headers. Inherited edits still apply, unless you set this to `off`.
         response_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
-        /// translates gRPC-Web calls of browsers to gRPC
+        /// Translates gRPC-Web calls from browsers into ordinary gRPC.
         grpc_web: Sp<bool> = "false";
-        /// larger request bodies get 413
+        /// The maximum size of a request body. Larger requests get 413.
         max_body_size: Option<Sp<Option<Size>>> = none as "that of the listener";
-        /// requests per time
+        /// Limits the request rate, for the whole route or for each client. A request must pass every limit in a list.
         rate_limit: Sp<Option<Many<RateLimit>>> = "off";
-        /// sends a slow request to another endpoint too
+        /// Reduces tail latency by also sending a slow request to another endpoint, and using the first successful response.
         hedge: Sp<Option<Arc<Hedge>>> = "off";
-        /// serves requests when the cluster cannot
+        /// A backup cluster or a fixed response for requests that the route's own cluster cannot serve.
         fallback: Sp<Option<Arc<Fallback>>> = "off";
-        /// injects delays and errors
+        /// Injects delays and errors, to test how clients cope with them.
         fault: Sp<Option<Arc<Fault>>> = "off";
-        /// classifies requests as reads or writes; unknown requests write
+        /// How reads are told from writes, so that writes reach the leader. By default, the HTTP method decides.
         operation: Sp<Arc<Operation>> = "auto";
-        /// guarantee for reads, if the cluster has a `leader`; registers are `strong` unless it is written
+        /// How fresh the data of a read must be, if the cluster has a `leader`. For a cluster with `replicate.versions`, the default is `strong`.
         consistency: Sp<Arc<Consistency>> = "eventual";
-        /// delays the response to a write until this many replicas have the write too; off = passed on as soon as the leader responds, or a majority with `replicate`
+        /// Delays the response to a write until this many replicas have the write too. With `off`, the client waits only for the leader, or for a majority of the endpoints in a cluster with `replicate`.
         ack: Sp<Option<Ack>> = "off";
-        /// lower priorities are refused first in an overload
+        /// How important the route's requests are. In an overload, lower priorities are shed first.
         priority: Sp<Priority> = "normal";
-        /// concurrent requests of the route
+        /// The maximum number of concurrent requests on the route. Further requests get 503 without being queued.
         max_in_flight: Sp<Option<u32>> = "off" in (1, u32::MAX);
-        /// responses that count as failures for circuit breakers and ejection
+        /// Which responses count as failures for circuit breakers and outlier detection.
         failure_when: Sp<Arc<FailureWhen>> = "{}";
     }
     later LaterPolicy in failure_when {}
@@ -169,13 +169,13 @@ impl Policy {
 }
 
 object! {
-    /// Responses that count as failures.
+    /// Defines which of a service's responses count as failures for circuit breakers and outlier detection.
     FailureWhen = "failure_when" {
-        /// responses with these statuses
+        /// The HTTP statuses that count as failures. If you set this explicitly, no other status can get an endpoint ejected.
         status: Sp<Many<StatusRange>> = "[500, 502-504]";
-        /// read from trailers
+        /// The gRPC statuses that count as failures, including those that arrive in trailers.
         grpc_status: Sp<Many<GrpcStatus>> = "[unknown, deadline_exceeded, internal, unavailable, data_loss]";
-        /// counts as slow, not failed
+        /// A successful response that takes longer than this is counted as slow. It is not a failure.
         slower_than: Sp<Option<Duration>> = "off" in (1, u32::MAX);
     }
 }
@@ -192,259 +192,259 @@ impl Carrier for FailureWhen {
 }
 
 object! {
-    /// Retries on other endpoints. A bare number is `num_retries`.
+    /// [Retries](resilience.md#retries) hide a failure from the client by sending the request again, to another endpoint if there is one. As a shorthand, you can give just the value of `num_retries`.
     Retry = "retry", short num_retries {
-        /// attempts after the first; failed connections are not counted
+        /// The maximum number of attempts after the first. Attempts that fail to connect do not count.
         num_retries: Sp<u32> = "1" in (0, 10);
-        /// also: per_try_timeout, 5xx, a status, `grpc:unavailable`, not_leader. 5xx, gateway_error and reset include failed connections, resets and a written `per_try_timeout`. Unless it is written, any failure is retried if its endpoint has failed lately and another has not
+        /// The failures to retry. You can also list `per_try_timeout`, `5xx`, `not_leader`, an HTTP status, or a gRPC status such as `grpc:unavailable`. `5xx`, `gateway_error` and `reset` each include failed connections, resets and an explicit `per_try_timeout`. By default, any other failure is also retried if its endpoint has failed recently and another has not.
         retry_on: Sp<Many<RetryCause>> = "[connect_failure, refused_stream, reset, gateway_error]";
-        /// `idempotent`, `all`, or a list; requests that no endpoint has seen are always retried. With a leader the default is stricter, because a repeated PUT can undo that of another client
+        /// The methods that may be retried: `idempotent`, `all` or a list. A request that reached no endpoint is retried whatever its method. With a `leader`, only reads are retried by default, because a repeated PUT could overwrite another client's write.
         methods: Sp<Many<MethodSet>> = "[idempotent]" as "idempotent; reads only if the cluster has a `leader`";
-        /// a request with this header counts as idempotent
+        /// A request that has this header is treated as idempotent, whatever its method.
         idempotency_key_header: Sp<HeaderName> = "idempotency-key" as "Idempotency-Key";
-        /// time for one attempt. auto = the remaining time divided by the remaining attempts, if `retry_on` has per_try_timeout
+        /// The time limit for each attempt. If `retry_on` includes `per_try_timeout`, `auto` divides the remaining time evenly among the remaining attempts.
         per_try_timeout: Sp<Option<WordOr<Auto, Duration>>> = "auto" in (1, u32::MAX);
-        /// full jitter
+        /// How long to wait before each retry.
         backoff: Sp<Backoff> = "{}";
-        /// longest `Retry-After` that the proxy waits for; after a 503 another endpoint is asked at once
+        /// The longest `Retry-After` that the proxy waits for before retrying. After a 503, it tries another endpoint at once if there is one.
         retry_after_max: Sp<Duration> = "1s";
-        /// larger bodies are not kept for a retry
+        /// The largest request body that is kept so that it can be sent again in a retry.
         max_body_size: Sp<Size> = "64KiB";
     }
 }
 
 object! {
-    /// Wait before a retry.
+    /// Exponential backoff with full jitter. Before each retry, the proxy waits for `min` plus a random time.
     Backoff = "backoff" {
-        /// the least wait before every retry; the random wait is added to it
+        /// A fixed wait before every retry, to which the random wait is added.
         min: Sp<Duration> = "0s" in (0, 3_600_000);
-        /// the longest random wait before the first retry, doubled for each further one. Unless it is written, the first retry is immediate
+        /// The upper bound of the random wait before the first retry, which doubles with each further retry. Unless you set this explicitly, the first retry is immediate.
         base: Sp<Duration> = "25ms";
-        /// the longest random wait; ten times a written `base`
+        /// The cap on the random wait. If you set `base`, the default is ten times that.
         max: Sp<Duration> = "250ms";
     }
 }
 
 object! {
-    /// Refuses requests while the service is down. By default it opens only if all requests fail.
+    /// A [circuit breaker](resilience.md#circuit-breakers) opens when a service keeps failing, and then rejects requests with 503. After a while it becomes half-open, and lets a few requests through as probes to see whether it can close. By default, it opens only if all requests fail.
     CircuitBreaker = "circuit_breaker" {
-        /// observe = metrics and events only
+        /// `observe` only reports what the breaker would do, in metrics and events, and rejects nothing.
         mode: Sp<Mode> = "enforce";
-        /// with a `leader`, reads and writes have separate breakers
+        /// Whether there is one breaker for each route, cluster, endpoint, or pair of route and endpoint. The last two are called per-endpoint breakers. With a `leader`, reads and writes have separate breakers.
         scope: Sp<BreakerScope> = "route";
-        /// opens if all requests, at least ten, have failed for this long; off by default beside `failure_rate` or `consecutive_failures`, and with an endpoint scope
+        /// Opens the breaker when all requests, and at least ten, have failed for this long. It is off by default if you set `failure_rate` or `consecutive_failures`, and for per-endpoint breakers.
         outage: Sp<Option<Duration>> = "2s" in (1, u32::MAX);
-        /// opens at this share of failures; 50% if `min_requests` or `window` is set, and with an endpoint scope without a rule
+        /// Opens the breaker when this percentage of the requests in `window` has failed. The default becomes 50% if you set `min_requests` or `window`, and for a per-endpoint breaker with no explicit threshold.
         failure_rate: Sp<Option<Percent>> = "off";
-        /// opens at this share of slow requests; needs `slow_call_duration`
+        /// Opens the breaker when this percentage of the requests in `window` is slow. It requires `slow_call_duration`.
         slow_call_rate: Sp<Option<Percent>> = "off";
-        /// requests that take longer are slow
+        /// A request that takes longer than this counts as slow for `slow_call_rate`.
         slow_call_duration: Sp<Option<Duration>> = "off" in (1, u32::MAX);
-        /// opens after this many failures in a row; 5 by default with an endpoint scope without a rule
+        /// Opens the breaker after this many failures in a row. The default is 5 for a per-endpoint breaker with no explicit threshold.
         consecutive_failures: Sp<Option<u32>> = "off" in (1, 1_000_000);
-        /// period over which rates are calculated
+        /// The period over which `failure_rate` and `slow_call_rate` are measured.
         window: Sp<Duration> = "10s" in (1, u32::MAX);
-        /// rates are not calculated from fewer requests
+        /// The number of requests that `window` must contain before a rate can open the breaker.
         min_requests: Sp<u32> = "20" in (1, 1_000_000);
-        /// time until a request tests the service; 5s with an endpoint scope. Unless it is set, the default breaker tests a short outage every 150 ms
+        /// How long the breaker stays open before it lets a probe through. Unless you set this explicitly, the default breaker probes every 150 to 200 ms early in an outage, and a per-endpoint breaker waits 5 s.
         open_duration: Sp<Duration> = "1s" in (1, u32::MAX);
-        /// if longer than `open_duration`, each further opening lasts twice as long, up to this; 60s with an endpoint scope without `open_duration`
+        /// If this is longer than `open_duration`, the open time doubles whenever the breaker reopens, up to this limit. The default is 60 s for a per-endpoint breaker without an explicit `open_duration`.
         max_open_duration: Sp<Duration> = "1s" as "as `open_duration`" in (1, u32::MAX);
-        /// probes before it closes, of which `failure_rate` says how many may fail; 3 if other rules than `outage` are set
+        /// The number of probes that decide whether the breaker closes. One failure reopens it, unless `failure_rate` tolerates more. The default is 3 if you set a threshold other than `outage`.
         half_open_requests: Sp<u32> = "1" in (1, 1_000);
-        /// concurrent probes, not counting those without a response for `open_duration`
+        /// The maximum number of concurrent probes. A probe stops counting once it has gone unanswered for `open_duration`.
         half_open_max_in_flight: Sp<u32> = "1" in (1, 1_000);
-        /// time in which the traffic returns; endpoints use the cluster's `slow_start` instead
+        /// The time over which traffic is gradually restored after the probes have succeeded. Per-endpoint breakers use the cluster's `slow_start` instead.
         ramp: Sp<Option<Duration>> = "off";
     }
 }
 
 object! {
-    /// Limits requests per time.
+    /// A [rate limit](edge.md#rate-limits) keeps clients from sending more requests than the service can handle, or more than their fair share.
     RateLimit = "rate_limit" {
-        /// requests per time
+        /// The sustained request rate to allow, such as `100/s`.
         rate: Sp<RateText> = req;
-        /// requests that are allowed at once
+        /// How many requests may arrive at once before `rate` applies.
         burst: Option<Sp<u32>> = none as "one second's worth" in (1, u32::MAX);
-        /// requests with the same key share the limit
+        /// What requests are counted by, such as `client_ip` or `header:x-tenant`. Each value gets its own allowance. By default, all clients of the route share one.
         key: Sp<Many<HashKey>> = "[route]" as "route";
-        /// fleet needs `fleet:`
+        /// With `local`, each proxy counts on its own. With `fleet`, the proxies share one count, which requires `fleet.redis`.
         scope: Sp<RateScope> = "local";
-        /// observe = metrics only
+        /// `observe` counts the excess requests in metrics, but still serves them.
         mode: Sp<Mode> = "enforce";
-        /// status of the refusal
+        /// The HTTP status for requests that exceed the limit.
         status: Sp<u32> = "429" in (400, 599);
-        /// keys that are remembered
+        /// The maximum number of different `key` values that are tracked at a time.
         max_keys: Sp<u32> = "10000" in (1, 10_000_000);
     }
 }
 
 object! {
-    /// Sends slow requests to another endpoint too.
+    /// [Hedging](resilience.md#hedging) reduces tail latency by also sending a slow request to another endpoint. The client gets the first successful response.
     Hedge = "hedge" {
-        /// time after which the hedge is sent
+        /// How long to wait for a response before sending the extra request, as a duration or as a percentile of recent response times.
         delay: Sp<WordOr<Quantile, Duration>> = "p95";
-        /// hedges per request
+        /// The maximum number of extra attempts for one request.
         max_extra: Sp<u32> = "1" in (1, 3);
-        /// share of requests that may be copied
+        /// The maximum percentage of requests that are hedged, which limits the extra load.
         budget: Sp<Percent> = "5%";
-        /// methods of requests that may be copied
+        /// The methods that may be hedged. Such a request can be executed more than once.
         methods: Sp<Many<MethodSet>> = "[GET, HEAD]";
     }
 }
 
 object! {
-    /// Serves requests when the cluster cannot.
+    /// A [fallback](resilience.md#fallbacks) answers requests that the route's own cluster cannot serve, from a backup cluster or with a fixed response such as an [error page](edge.md#error-pages).
     Fallback = "fallback" {
-        /// reason words, of which `proxy_error` is for all errors of the proxy and no response of the service; or statuses (`404`, `5xx`) at which browsers get `direct_response` as an error page
-        when: Sp<Many<StatusOr<FallbackWhen>>> = "[breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted]" as "the words up to `retry_exhausted`";
-        /// clients that get the error page; browsers = those that accept `text/html`
+        /// The [failures](resilience.md#fallbacks) that trigger the fallback. `proxy_error` covers the proxy's own 5xx errors, but no response from the service. You can also list statuses, such as `404` or `5xx`, to replace those responses with `direct_response` as an error page.
+        when: Sp<Many<StatusOr<FallbackWhen>>> = "[breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted]" as "breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted";
+        /// Which clients get the error page for a status in `when`. `browsers` means those whose `Accept` header names `text/html`.
         clients: Sp<PageClients> = "browsers";
-        /// one of cluster, direct_response
+        /// The backup cluster that receives the request. Set either this or `direct_response`.
         cluster: Option<Sp<String>> = none;
-        /// responds without a service
+        /// A fixed response to send in place of the error.
         direct_response: Option<Sp<Arc<DirectResponse>>> = none;
     }
 }
 
 object! {
-    /// Injects delays and errors.
+    /// Fault injection delays or fails requests on purpose, so that you can test how clients cope.
     Fault = "fault" {
-        /// delays requests
+        /// Delays requests before they are forwarded.
         delay: Option<Sp<FaultDelay>> = none;
-        /// fails requests
+        /// Answers requests with an error instead of forwarding them.
         abort: Option<Sp<FaultAbort>> = none;
-        /// only requests carrying this header
+        /// Injects faults only into requests that have this header.
         require_header: Option<Sp<HeaderName>> = none;
     }
 }
 
 object! {
-    /// Makes requests slow.
+    /// An injected delay, which does not count towards the route's `timeout`.
     FaultDelay = "fault.delay" {
-        /// length of the delay
+        /// How long each affected request is delayed.
         duration: Sp<Duration> = req;
-        /// share of the requests
+        /// The percentage of requests to delay.
         percent: Sp<Percent> = "100%";
     }
 }
 
 object! {
-    /// Makes requests fail.
+    /// An injected error, which does not count against any endpoint or circuit breaker.
     FaultAbort = "fault.abort" {
-        /// status of the response
+        /// The HTTP status that the affected requests get.
         status: Sp<u32> = "503" in (200, 599);
-        /// share of the requests
+        /// The percentage of requests to fail.
         percent: Sp<Percent> = "100%";
     }
 }
 
 object! {
-    /// Classifies requests as reads or writes. A bare word is the kind. The first of these that applies decides: `x-bellwether-op: write` from the client, `kind`, `grpc`, the body, the method. Unknown requests write.
+    /// [Classifies requests as reads or writes](leadership.md#which-requests-write), because only reads may go to a replica. The first of these that applies decides: the client's header `x-bellwether-op: write`, `kind`, `grpc`, the body, and the HTTP method. A request that cannot be classified is a write. You can set at most one of `graphql`, `jsonrpc`, `json` and `sql_http`, which inspect up to 64 KiB of the body. As a shorthand, you can give just the value of `kind`.
     Operation = "operation", short kind {
-        /// `auto`: by `grpc`, the body or the method; GET, HEAD, OPTIONS, TRACE and QUERY read, all others and upgrades (WebSocket) write
+        /// `read` or `write` applies to all of the route's requests. `auto` uses the other keys, and then the method: GET, HEAD, OPTIONS, TRACE and QUERY are reads, while other methods and WebSocket upgrades are writes.
         kind: Sp<OperationKind> = "auto";
-        /// gRPC methods that read; unknown methods write
+        /// Says which gRPC methods are reads. All others are writes.
         grpc: Option<Sp<OperationGrpc>> = none;
-        /// GraphQL: a query reads, a mutation writes (and is refused with 405 if it comes with GET); at most one of graphql, jsonrpc, json, sql_http, which look at 64KiB of content
+        /// Treats GraphQL queries as reads and mutations as writes. A mutation that is sent with GET is rejected with 405.
         graphql: Option<Sp<OperationGraphql>> = none;
-        /// JSON-RPC: the methods that read
+        /// Says which JSON-RPC methods are reads. All others are writes.
         jsonrpc: Option<Sp<OperationJsonrpc>> = none;
-        /// a field in the JSON body of a POST decides
+        /// Classifies a POST by a field in its JSON body.
         json: Option<Sp<OperationJson>> = none;
-        /// rqlite: `/db/query` reads, `/db/execute` writes, `/db/request` reads if it has a `level` and only SELECT
+        /// Classifies requests to rqlite's API. `/db/query` is a read and `/db/execute` is a write. `/db/request` is a read if it has a `level` parameter and only SELECT statements.
         sql_http: Option<Sp<SqlHttp>> = none;
-        /// accepts `x-bellwether-op: read` from clients too
+        /// Lets clients declare a request to be a read with the header `x-bellwether-op: read`. Otherwise they can only declare writes.
         client_may_weaken: Sp<bool> = "false";
     }
 }
 
 object! {
-    /// Classification of gRPC methods. A bare value is the descriptor set.
+    /// Tells gRPC reads from writes, which the HTTP method cannot do because every call is a POST. As a shorthand, you can give just the value of `descriptor_set`.
     OperationGrpc = "operation.grpc", short descriptor_set {
-        /// methods that only read: `package.Service/Method`, or `package.Service/*` for all that no list contains
+        /// The methods that only read, as `package.Service/Method`. `package.Service/*` covers all of a service's methods that are not listed by name.
         read_methods: Sp<Many<GrpcMethod>> = "[]";
-        /// methods that write, but can be repeated: retried if the request has an idempotency key
+        /// The methods that write but are safe to repeat. They are retried if the request has an idempotency key.
         idempotent_methods: Sp<Many<GrpcMethod>> = "[]";
-        /// file of `protoc --include_imports --descriptor_set_out`, whose `idempotency_level` applies to methods that no list contains
+        /// A file generated by `protoc --include_imports --descriptor_set_out`. Methods that are in neither list are classified by their `idempotency_level` option in this file.
         descriptor_set: Option<Sp<FilePath>> = none;
     }
 }
 
 object! {
-    /// Classification of GraphQL requests. `true` is enough.
+    /// Treats GraphQL queries as reads and mutations as writes. Set it to `true` to use the defaults.
     OperationGraphql = "operation.graphql", short_true true {
-        /// IDs of persisted documents that only read, or prefixes (`read_*`); all others write
+        /// The IDs of persisted queries that only read, or prefixes such as `read_*`. All other persisted queries count as writes.
         persisted_reads: Sp<Many<String>> = "[]";
     }
 }
 
 object! {
-    /// Classification of JSON-RPC requests.
+    /// Tells JSON-RPC reads from writes by the name of the method.
     OperationJsonrpc = "operation.jsonrpc" {
-        /// methods that only read, or prefixes (`eth_get*`); a batch reads if all its calls do
+        /// The methods that only read, or prefixes such as `eth_get*`. A batch is a read only if all its calls are.
         read_methods: Sp<Many<String>> = req;
     }
 }
 
 object! {
-    /// Classification by a field of a JSON body.
+    /// Tells reads from writes by a field in the request's JSON body.
     OperationJson = "operation.json" {
-        /// pointer to the field
+        /// A JSON pointer to the field, such as `/action`.
         path: Sp<JsonPointer> = req;
-        /// values that mean a read; all others write
+        /// The values of the field that mark a read. Any other value marks a write.
         equals: Sp<Many<AnyValue>> = req;
     }
 }
 
 object! {
-    /// Consistency level of reads. A bare word is the policy.
+    /// Replicas can lag behind their leader, so a route's consistency level defines how fresh the data of a read must be. The guide [compares the levels](primary-replica.md#choose-a-consistency-level). As a shorthand, you can give just the value of `policy`.
     Consistency = "consistency", short policy {
-        /// `leader` = data of the current leader; `strong` = linearizable, refused by `check` where that is not possible
+        /// The consistency level. `eventual` accepts any lag, and `bounded_staleness` up to `max_staleness`. `monotonic` never shows a client older data than it has seen, and `read_your_writes` also shows it its own writes. `leader` reads from the leader. `strong` is linearizable, and is a configuration error if the service cannot provide that.
         policy: Sp<ConsistencyPolicy> = "eventual" as "eventual; `leader` for routes to consul, vault, rqlite, webdis and orchestrator";
-        /// ap = respond even if the guarantee cannot be kept, with `x-bellwether-consistency: degraded`
+        /// What matters more when the level cannot be met. With `cp` (consistency), the read waits or fails. With `ap` (availability), it gets the data that is available, marked with `x-bellwether-consistency: degraded`.
         mode: Sp<CapPreference> = "cp";
-        /// among endpoints that satisfy the policy
+        /// Which of the endpoints that meet the level serve reads. `replica_preferred` and `leader_preferred` use the other role only if necessary, `replica` selects only replicas, and `any` treats all alike.
         read_from: Sp<ReadFrom> = "replica_preferred";
-        /// required by `bounded_staleness`: a time, a size, or a number of positions
+        /// How far a replica may lag, as a duration, a size, or a difference in replication position. `bounded_staleness` requires it.
         max_staleness: Option<Sp<MaxStaleness>> = none;
-        /// key under which the proxy keeps the token; required by `store: memory` and `fleet`
+        /// The request attribute that identifies a client's session, such as `header:authorization`. It is required if `token.store` is `memory` or `fleet`.
         session: Option<Sp<Many<HashKey>>> = none;
-        /// signed, carried by the client, valid at every proxy with the same `runtime.session_keys`
+        /// Settings for the session token, which records what a client has written and read for `read_your_writes` and `monotonic`.
         token: Sp<Token> = "{}" as "cookie";
-        /// if the service reports no positions: how long a session reads from the leader after a write; later reads are labelled best-effort
+        /// How long a client reads from the leader after a write, if the service reports no replication positions. Choose more than your replication lag. Later reads are marked `best-effort`.
         pin_to_leader: Sp<Duration> = "2s";
-        /// longest wait of a read for a replica to catch up
+        /// How long a read may wait for a replica to catch up.
         wait_for_replica: Sp<Option<Duration>> = "300ms";
-        /// action if no replica is fresh enough
+        /// What happens if no replica is fresh enough. `leader` sends the read to the leader, `reject` fails it, and `serve` returns stale data with a header that says so.
         on_stale: Sp<OnStale> = "leader";
-        /// if a failover has lost data that the client has seen: reset = continue with what is left, labelled; reject = respond once with 409 `position_lost`
+        /// What happens if a failover has lost data that the client has already seen. `reset` continues with the remaining data and says so in a header, and `reject` responds once with 409 `position_lost`.
         on_lost: Sp<OnLost> = "reset";
     }
 }
 
 object! {
-    /// Holds back the response to a write until replicas have the write. Needs positions, or `replicate`. A bare value is `copies`.
+    /// [Delays the response to a write](leadership.md#waiting-for-replicas) until replicas have it too, so that it can survive a failover. The cluster must report replication positions, or use `replicate`. As a shorthand, you can give just the value of `copies`.
     Ack = "ack", short copies {
-        /// replicas besides the leader, or endpoints with `replicate`: a number, `majority` (of all, with the leader), `all`
+        /// How many replicas, besides the leader, must have the write. `majority` means a majority of all members, including the leader. With `replicate`, this counts endpoints.
         copies: Sp<WordOr<AckCopies, u32>> = "majority" in (1, 64);
-        /// longest wait for the replicas
+        /// How long to wait for the replicas to confirm the write.
         within: Sp<Duration> = "500ms" in (1, u32::MAX);
-        /// fail = 504, accept = the response, with 202 for a 2xx; both with `x-bellwether-outcome: executed-unreplicated`
+        /// What the client gets if the replicas are too slow. `fail` responds with 504, and `accept` passes the response on, with any 2xx changed to 202. Both add `x-bellwether-outcome: executed-unreplicated`.
         on_timeout: Sp<OnAckTimeout> = "fail";
     }
 }
 
 object! {
-    /// The session token.
+    /// A [session token](leadership.md#sessions) records the replication position that a client has reached, so that its reads go only to replicas that have caught up. It is signed, and is valid at every proxy with the same `runtime.session_keys`.
     Token = "consistency.token" {
-        /// response header of the leader with the position after the write; without it `response_json` is used, or the leader is asked after each write
+        /// The response header in which the service reports its replication position. Without this or `response_json`, the proxy queries the leader for it after each write.
         response_header: Option<Sp<HeaderName>> = none;
-        /// field in the response body with the position
+        /// The field of the JSON response body in which the service reports its replication position.
         response_json: Option<Sp<Pointer>> = none;
-        /// request header that tells the service what the client has seen
+        /// A request header in which the proxy tells the service the position that the client must see.
         request_header: Option<Sp<HeaderName>> = none;
-        /// the token is kept by the client (cookie, or header `x-bellwether-session`), by this proxy, or by the fleet
+        /// Where the token is kept. The client keeps it with `cookie`, or with `header` in `x-bellwether-session`. `memory` keeps it in this proxy, and `fleet` in the Redis that the proxies share.
         store: Sp<TokenStore> = "cookie";
     }
 }

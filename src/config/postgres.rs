@@ -9,51 +9,51 @@ use super::units::{Cidr, MaxStaleness, Secret};
 use super::{Config, effective};
 
 object! {
-    /// A listener that speaks the protocol of PostgreSQL. A bare value is the cluster.
+    /// A [PostgreSQL listener](postgres.md) sends writes to the primary, and can send reads to replicas and pool connections. As a shorthand, you can give just the value of `cluster`.
     ListenerPostgres = "listener.postgres", short cluster {
-        /// the servers; without a `leader`, a session stays on one of them
+        /// The cluster of PostgreSQL servers. If it has no `leader`, each session stays on one server.
         cluster: Sp<String> = req;
-        /// which reads replicas may answer
+        /// How fresh a replica must be to answer a read. By default, all queries run on the primary.
         consistency: Sp<PostgresConsistency> = "leader";
-        /// addresses that may connect
+        /// The client addresses that may connect.
         allow: Sp<AllowList<Cidr>> = "off";
-        /// role → password, where `leader.user` cannot read verifiers
+        /// The password of each database role. Use this if `leader.user` cannot read password verifiers from the server, as on managed services.
         users: Option<Sp<Map<Secret>>> = none;
-        /// closes sessions that have had no transaction for this long
+        /// Closes a session that has run no transaction for this long.
         idle_timeout: Sp<Option<Duration>> = "off" in (1, u32::MAX);
-        /// for connections to each endpoint but the primary
+        /// Gives each replica a circuit breaker, which counts failed connections rather than failed queries. It never applies to the primary.
         circuit_breaker: Sp<Option<CircuitBreaker>> = "off";
     }
     later LaterListenerPostgres in users {
-        /// role → addresses from which it may log in, besides `allow`; `"*"` stands for all other roles
+        /// Maps each database role to the addresses from which it may log in. `"*"` covers the roles that are not listed. Clients must also pass `allow`.
         allow_roles: Option<Sp<Map<AllowList<Cidr>>>> = none;
-        /// addresses that need no password where the server asks for none, besides the proxy's own
+        /// The client addresses, besides the proxy's own, that may log in without a password when the server asks for none. The proxy checks the password of all other clients itself.
         trust: Option<Sp<Many<Cidr>>> = none;
-        /// lets idle sessions lend their connections
+        /// Turns on connection pooling, so that many client sessions share a few server connections.
         pool: Sp<Option<PostgresPool>> = "off";
     }
 }
 
 object! {
-    /// Connections that sessions share. A bare number is `size`.
+    /// [Connection pooling](postgres-pool.md) gives a session a server connection only while it is running a transaction. As a shorthand, you can give just the value of `size`.
     PostgresPool = "listener.postgres.pool", short size, #[non_exhaustive] {
-        /// connections for one role and database at each member, over all workers; bound sessions have their own
+        /// The maximum number of connections to each server for each combination of role and database, across all worker threads. Pinned sessions, such as those that hold an advisory lock, do not count.
         size: Sp<u32> = req in (1, 10_000);
-        /// longest wait of a transaction for one of them
+        /// How long a transaction waits for a free connection before it fails with error 53300.
         wait: Sp<Duration> = "30s";
     }
 }
 
 object! {
-    /// Reads on replicas. A bare value is `policy`.
+    /// Decides when a PostgreSQL read [may run on a replica](postgres.md#send-reads-to-replicas). As a shorthand, you can give just the value of `policy`.
     PostgresConsistency = "listener.postgres.consistency", short policy {
-        /// `leader` = none; `read_your_writes` sees the commits of all clients; `monotonic` and `strong` are not possible
+        /// `leader` runs every read on the primary. `read_your_writes` uses a replica once it has the commits of all clients, `bounded_staleness` while it is within `max_staleness`, and `eventual` however far it lags. `monotonic` and `strong` are not available.
         policy: Sp<ConsistencyPolicy> = "leader";
-        /// required by `bounded_staleness`: a time, or a size of WAL
+        /// How far a replica may lag, as a duration or an amount of WAL. `bounded_staleness` requires it.
         max_staleness: Option<Sp<MaxStaleness>> = none;
-        /// with `read_your_writes`: longest wait for a replica to catch up, before the primary answers
+        /// How long a `read_your_writes` read waits for its replica to catch up before it runs on the primary instead.
         wait_for_replica: Sp<Option<Duration>> = "5ms";
-        /// if a failover may have lost commits of a session: reset = a WARNING; reject = the session is closed
+        /// What happens to a session whose commits may have been lost in a failover. `reset` sends it a WARNING and continues, and `reject` closes it.
         on_lost: Sp<OnLost> = "reset";
     }
 }

@@ -15,145 +15,145 @@ words! {
 }
 
 object! {
-    /// The admin listener: API, dashboard, metrics.
+    /// The admin listener serves the [admin API](admin-api.md), the dashboard and the metrics. Commands such as `bellwether status` connect to it.
     Admin = "admin" {
-        /// an address other than loopback requires `auth` or `read_only`
+        /// The address to listen on. Any address other than loopback requires `auth` or `read_only`.
         address: Sp<ConfigAddress> = "127.0.0.1:9900";
-        /// the web page
+        /// Whether the web dashboard is served.
         dashboard: Sp<bool> = "true";
-        /// refuses requests that change something
+        /// Rejects all admin requests that would change something.
         read_only: Sp<bool> = "false";
-        /// access tokens
+        /// Requires a bearer token for access to the admin listener.
         auth: Option<Sp<AdminAuth>> = none;
-        /// TLS for operators
+        /// Serves the admin listener over TLS.
         tls: Sp<Option<ListenerTls>> = "off";
     }
 }
 
 object! {
-    /// Access tokens of the admin listener.
+    /// The bearer tokens that the admin listener accepts. Use `${file:…}` to keep them out of the configuration file.
     AdminAuth = "admin.auth" {
-        /// use `${file:…}`
+        /// The token for operators, which grants full access.
         bearer_token: Option<Sp<Secret>> = none;
-        /// read only
+        /// A token that grants read-only access.
         viewer_token: Option<Sp<Secret>> = none;
-        /// allows heartbeats of endpoints, nothing else
+        /// A token with which endpoints can push their heartbeats. It grants no operator or viewer access.
         heartbeat_token: Option<Sp<Secret>> = none;
     }
 }
 
 object! {
-    /// The process.
+    /// Settings of the proxy process as a whole.
     Runtime = "runtime" {
-        /// auto = the CPU quota of the cgroup
+        /// The number of threads that handle traffic. `auto` follows the available CPUs, including the cgroup's CPU quota. A change requires a restart.
         worker_threads: Sp<WordOr<Auto, u32>> = "auto" in (1, 1_024);
-        /// graceful shutdown
+        /// The timing of a graceful shutdown.
         drain: Sp<Drain> = "{}";
-        /// automatic reload of the file
+        /// Whether and when a changed configuration file is reloaded automatically.
         reload: Sp<Reload> = "{}";
-        /// the zone of this proxy, for `load_balancing.zone_aware`
+        /// The availability zone in which this proxy runs, for `load_balancing.zone_aware`.
         zone: Option<Sp<String>> = none as "$BELLWETHER_ZONE";
-        /// `NAMESPACE/ACCOUNT` of the application behind this proxy, for the `workloads` of routes
+        /// The namespace and service account of the application behind this proxy, as `NAMESPACE/ACCOUNT`. It decides which routes with `workloads` apply.
         workload: Option<Sp<String>> = none as "$BELLWETHER_WORKLOAD";
-        /// keys for session tokens, the same for all proxies of a service; the first one signs
-        session_keys: Option<Sp<Many<Secret>>> = none as "random: tokens of other proxies are not believed";
-        /// load shedding when the proxy is short of memory, descriptors or CPU
+        /// The secret keys for session tokens and sticky cookies, which should be the same on all proxies of a service. The first key signs and all are accepted, so that you can rotate them.
+        session_keys: Option<Sp<Many<Secret>>> = none as "a random key for each proxy";
+        /// Sheds load when the proxy itself runs short of memory, file descriptors or CPU.
         overload: Sp<Option<Overload>> = "{}" as "on";
-        /// a proxy that is short of CPU or memory waits longer before it blames an endpoint; written counts and times hold all the same
+        /// Makes the proxy slower to eject endpoints while it is short of CPU or memory itself, because they all look slow then. Explicit thresholds and timeouts are not affected.
         self_health: Sp<bool> = "true";
-        /// how far the windows of HTTP/2 and HTTP/3 streams grow for distant peers
+        /// Limits on the flow-control windows of HTTP/2 and HTTP/3, which determine throughput over high-latency links.
         flow_control: Sp<FlowControl> = "{}";
-        /// disk space for routes with `buffer`
+        /// The disk space in which routes with `buffer` keep large bodies.
         buffer: Sp<super::content::BufferSpace> = "{}";
-        /// file that keeps learned state over a restart: endpoints, breakers, leaders
+        /// A file that preserves what the proxy has learned across restarts, such as discovered endpoints, open circuit breakers and leader epochs.
         state_file: Option<Sp<OutputPath>> = none as "$BELLWETHER_STATE_FILE";
     }
 }
 
 object! {
-    /// Load shedding when the proxy is short of memory, descriptors or CPU.
+    /// [Load shedding](resilience.md#overload-of-the-proxy) for when the proxy itself runs short of memory, file descriptors or CPU. An overloaded service is handled by its cluster's `overload_protection` instead.
     Overload = "runtime.overload" {
-        /// observe = levels are shown, but nothing is dropped
+        /// `observe` only reports the overload level, and sheds nothing.
         mode: Sp<Mode> = "enforce";
-        /// memory that the process may use
+        /// The memory that the proxy may use. It sheds load in stages as it approaches this amount.
         max_memory: Option<Sp<Size>> = none as "limit of the control group, else physical memory";
     }
 }
 
 object! {
-    /// Bytes that peers may send ahead on HTTP/2 and HTTP/3 streams.
+    /// An HTTP/2 or HTTP/3 stream can receive at most one flow-control window of data per round trip. The proxy grows these windows on high-latency links, which costs memory.
     FlowControl = "runtime.flow_control" {
-        /// greatest window of one stream, which is the most that it gets in a round trip; over HTTP/3 1.75 MiB at most
+        /// The largest window for one stream. HTTP/3 uses at most 1.75 MiB.
         max_window: Sp<Size> = "4MiB" in (256 * 1024, 256 * 1024 * 1024);
-        /// memory by which all windows together may grow; one takes at most a quarter of what the others leave
+        /// The total memory by which all windows may grow. One stream can take at most a quarter of what the others have left.
         budget: Sp<Size> = "128MiB";
     }
 }
 
 object! {
-    /// Graceful shutdown.
+    /// In a [graceful shutdown](operations.md#drain), the proxy first fails its readiness check, then stops accepting connections, and exits once the running requests have finished.
     Drain = "runtime.drain" {
-        /// time in which the proxy is not ready but still accepts connections
+        /// How long the proxy keeps accepting connections after it has reported itself as not ready, so that load balancers have time to notice.
         min: Sp<Duration> = "15s" as "5s sidecar, 15s edge; 2s for a stop outside Kubernetes and systemd";
-        /// then the process exits; requests that are cut off are counted in the log (exit code 8)
+        /// How long running requests may take to finish after `min`. The proxy then cuts off any that remain, logs their number and exits with code 8.
         max: Sp<Duration> = "60s" as "30s sidecar, 60s edge; 6s for a stop in Docker without `min`";
-        /// outbound listeners stay until the application has closed its connections
+        /// Keeps outbound listeners open until the application has closed its connections, so that it can still make calls while it shuts down.
         wait_for_app: Sp<bool> = "false" as "true in profile sidecar";
     }
 }
 
 object! {
-    /// Automatic reload of the file.
+    /// The proxy can [reload its configuration](operations.md#hot-reload) automatically, without dropping connections.
     Reload = "runtime.reload" {
-        /// reloads when the file changes, also through a symbolic link
+        /// Reloads the configuration when its file changes, even behind a symbolic link, as in a mounted ConfigMap.
         watch: Sp<bool> = "true";
-        /// time without further changes before the file is read
+        /// How long the file must stay unchanged before it is read, so that a burst of edits causes only one reload.
         debounce: Sp<Duration> = "250ms";
     }
 }
 
 object! {
-    /// State that proxies share.
+    /// A fleet is a group of proxies that share state: rate limits and session tokens through Redis, and leader elections through Raft.
     Fleet = "fleet" {
-        /// keeps rate limits with `scope: fleet` and session tokens with `store: fleet`
+        /// The Redis that stores rate limits with `scope: fleet` and session tokens with `store: fleet`.
         redis: Option<Sp<FleetRedis>> = none;
-        /// the proxies themselves keep the leases of clusters with `leader.elect` that name no registry
+        /// Lets the proxies run the elections of `leader.elect` among themselves, for clusters that name no external registry.
         raft: Option<Sp<FleetRaft>> = none;
-        /// proxies with the same name share
+        /// The name of the fleet. Only proxies with the same name share state.
         name: Sp<String> = "default";
-        /// if Redis does not answer within 20 ms: local = each proxy goes on alone, reject = 503 `fleet_unavailable`
+        /// What happens if Redis does not respond within 20 ms. With `local`, each proxy carries on by itself. With `reject`, the request gets 503 `fleet_unavailable`.
         on_loss: Sp<OnLoss> = "local";
     }
 }
 
 object! {
-    /// Redis 5 or later, but no Redis Cluster.
+    /// The Redis server in which proxies keep their shared state. It must be version 5 or later, and Redis Cluster is not supported.
     FleetRedis = "fleet.redis" {
-        /// `redis://host:6379/0`, `rediss://` for TLS, or `unix:/run/redis.sock`; if one does not respond, the next one is asked
+        /// The address of Redis, such as `redis://host:6379/0` or `unix:/run/redis.sock`. Use `rediss://` for TLS. If you list several and one does not respond, the next is tried.
         url: Sp<Many<RedisUrl>> = req;
-        /// the addresses are Sentinels, which know the primary by this name, such as `mymaster`
+        /// Treats the addresses as Redis Sentinels, and asks them for the primary with this name, such as `mymaster`.
         sentinel: Option<Sp<String>> = none;
-        /// user that may run scripts and use all keys that begin with `bellwether:`; needs `password`
+        /// A Redis ACL user that may run scripts and use all keys that begin with `bellwether:`. It requires `password`.
         user: Option<Sp<String>> = none as "the default user";
-        /// password of that user
+        /// The password with which the proxy logs in to Redis.
         password: Option<Sp<Secret>> = none;
-        /// for `rediss://`, also to Sentinels
+        /// TLS settings for `rediss://` addresses, including those of Sentinels.
         tls: Sp<ClusterTls> = "true" as "system roots";
     }
 }
 
 object! {
-    /// Three or five proxies that vote. Further proxies leave out `name`, `address` and `file`, and ask the voters.
+    /// Three or five proxies, the *voters*, form a Raft group that stores the results of [leader elections](elections.md#without-a-registry). Any further proxies leave out `name`, `address` and `file`, and query the voters.
     FleetRaft = "fleet.raft" {
-        /// name of this voter; a change needs a restart
+        /// The name of this voter. A change requires a restart.
         name: Option<Sp<String>> = none;
-        /// address at which this voter listens and the others reach it; a change needs a restart
+        /// The address on which this voter listens, and at which the other proxies reach it. A change requires a restart.
         address: Option<Sp<ConfigAddress>> = none;
-        /// file for its vote and log, created at the first start; a change needs a restart
+        /// The file for this voter's Raft log and vote, which is created at the first start. A change requires a restart.
         file: Option<Sp<OutputPath>> = none;
-        /// addresses of the other voters, by name
+        /// The addresses of the other voters, by name.
         peers: Sp<Map<ConfigAddress>> = req;
-        /// mutual TLS between the proxies
+        /// The certificates for mutual TLS between the proxies.
         tls: Sp<FleetTls> = req;
     }
 }
@@ -167,53 +167,53 @@ impl FleetRaft {
 }
 
 object! {
-    /// Mutual TLS between proxies. The files are watched, and reloaded on change.
+    /// Mutual TLS between the proxies of a Raft group. The files are reloaded when they change.
     FleetTls = "fleet.raft.tls" {
-        /// authorities that sign the certificates of the proxies, or these certificates themselves
+        /// A file with the CA certificates that verify the other proxies, or with the proxies' certificates themselves.
         ca: Sp<FilePath> = req;
-        /// certificate of this proxy, as a server and as a client
+        /// A file with this proxy's certificate, which it uses both as a server and as a client.
         cert: Sp<FilePath> = req;
-        /// key of the certificate
+        /// A file with the private key for `cert`.
         key: Sp<FilePath> = req;
-        /// DNS name that the certificates of all proxies must have; needed if `ca` signs for others too
+        /// A DNS name that every proxy's certificate must contain. Set it if the CA also issues certificates for anything else.
         name: Option<Sp<String>> = none as "voters: the host of their address; clients: any";
     }
 }
 
 object! {
-    /// A request and the route that it must take.
+    /// A routing test describes a sample request and what should happen to it. Tests send no traffic, and are run by `bellwether check` and before every reload.
     Test = "test" {
-        /// `GET https://shop.example/api`
+        /// The method and URL of the sample request, such as `GET https://shop.example/api`.
         request: Sp<String> = req;
-        /// the listener that receives it
+        /// The name of the listener on which the request arrives.
         listener: Option<Sp<String>> = none as "first that fits";
-        /// `NAMESPACE/ACCOUNT` of the proxy that receives it
-        workload: Option<Sp<String>> = none as "`runtime.workload` as written, else no route with `workloads`";
-        /// SPIFFE ID of the client
+        /// The workload whose proxy receives the request, as `NAMESPACE/ACCOUNT`, for testing routes with `workloads`.
+        workload: Option<Sp<String>> = none as "an explicit `runtime.workload`; otherwise routes with `workloads` are skipped";
+        /// The SPIFFE ID in the client's certificate.
         peer: Option<Sp<String>> = none as "no certificate";
-        /// request headers
+        /// The headers of the sample request.
         headers: Option<Sp<Map<String>>> = none;
-        /// request body, if `operation` depends on it
+        /// The body of the sample request, in case the route's `operation` inspects it.
         body: Option<Sp<String>> = none;
-        /// the expected result
+        /// What must happen to the request for the test to pass.
         expect: Sp<Expect> = req;
     }
 }
 
 object! {
-    /// The expected result of a test.
+    /// The expected result of a routing test. Only the keys that you set are compared.
     Expect = "test.expect" {
-        /// name of the route
+        /// The name of the route that the request must match.
         route: Option<Sp<String>> = none;
-        /// name of the cluster
+        /// The name of the cluster to which the request must go.
         cluster: Option<Sp<String>> = none;
-        /// direct responses, redirects, 404, and the 403 of `allow.peers`
+        /// The status with which the proxy itself must respond: that of a direct response or redirect, 404 if no route matches, or 403 from `allow.peers`.
         status: Option<Sp<u32>> = none in (100, 599);
-        /// target of a redirect
+        /// The URL to which the request must be redirected.
         location: Option<Sp<String>> = none;
-        /// after rewrite
+        /// The path that the service must receive, after any `rewrite`.
         path: Option<Sp<String>> = none;
-        /// classification as a read or a write
+        /// Whether the request must be classified as a read or as a write.
         operation: Option<Sp<Operation>> = none;
     }
 }

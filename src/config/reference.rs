@@ -8,7 +8,8 @@ use super::table::{FieldType, MissingValue, Table, TableRow};
 
 const INTRODUCTION: &str = "# Configuration reference
 
-Look up a key, with its type and default. Each block of the file has a table here, followed by the blocks inside it.
+Bellwether is configured with a YAML file. This page lists every key in that file, with its type, its default and what it does. If you are
+writing your first configuration, start with [Getting started](getting-started.md) or the examples in [`config/`](../config).
 
 ```yaml
 listeners:
@@ -19,57 +20,67 @@ clusters:
   app: { endpoints: [127.0.0.1:9001, 127.0.0.1:9002] }
 ```
 
-This [file](#the-file) has a [listener](#listener), a [route](#route) with a [policy](#policy), and a [cluster](#cluster). `retry: 2` is
-short for `retry: { num_retries: 2 }`. More examples are in [`config/`](../config).
+This [file](#the-file) shows the three main parts. A [listener](#listener) accepts connections from clients. A [route](#route) decides where
+each request goes, and can have [policy settings](#policy) such as timeouts and retries. A [cluster](#cluster) is a group of backend
+servers, which are called *endpoints*.
 
-| command | prints |
+| Command | What it does |
 |---|---|
-| `bellwether check` | the [mistakes](check.md) in a file, each with its [code](#codes) |
-| `bellwether config show --origin` | the values in force, and where each comes from |
-| `bellwether schema` | this reference as JSON Schema, for editors |
+| `bellwether check` | [Validates a file](check.md), and reports each problem with a [code](#codes). |
+| `bellwether config show --origin` | Prints the effective configuration, and where each value comes from. |
+| `bellwether schema` | Prints this reference as a JSON Schema, for completion and validation in your editor. |
 
-The output of `config show` behaves like its input. A key with the comment `default, unless changed` or `inherited, unless changed`
-only informs: it counts as not written, and follows edits of `defaults` and `policies`. The digits in the comment are a checksum of the
-value. Change the value or delete the comment, and the key is [written](resilience.md#explicit-rules). So is every key after a tool has dropped the comments.
-A changed block is written with all the keys that it inherited. A key that is `inherited from policy NAME` is an error where that policy is not used.
+## Defaults and explicit settings
+
+A key that you leave out has its default, and many defaults adapt to your traffic. When you configure a setting explicitly, Bellwether
+applies it literally and [turns off the adaptive behaviour](resilience.md#explicit-rules), even if your value equals the default.
+
+A setting can come from several places. From lowest to highest precedence, they are the built-in default, the `profile`, `defaults`, a named
+entry of `policies`, and the route or cluster itself. Blocks are merged key by key, one level deep, and `off` clears an inherited block.
+[Header edits](rewriting.md#header-edits) are merged by header name.
+
+You can use the output of `config show` as a configuration file, and it behaves like the original. It marks the values that you did not set
+with the comment `default, unless changed` or `inherited, unless changed`, and a checksum. Such a value does not count as explicit, and still
+follows changes to `defaults` and `policies`. It becomes explicit if you edit it or remove the comment, so beware of tools that strip
+comments. Editing an inherited block makes all the keys that it inherited explicit. A key that is marked `inherited from policy NAME` is an
+error on a route that does not use that policy.
 
 ## Format
 
-- **Short form**: many blocks can be replaced by the value of their most important key, for example `retry: 2`. The table says so.
-- **Alternatives**: use either `redirect: {…}` or `direct_response: {…}`; both together are an error.
-- **`off`** turns a feature off. `false` means the same.
-- **Missing keys** have their default. A key without a value is an error.
-- **Unknown keys** are an error, with a suggestion. Top-level keys that start with `x-` are ignored; use them for YAML anchors.
-- **YAML 1.2**: duplicate keys, tabs in indentation, tags and several documents are errors; anchors and `<<` are allowed.
-- **`${NAME}`, `${NAME:-default}`, `${file:/path}`** in values are replaced by environment variables and file contents, which count as
-  [secrets](secrets.md). Write `$$` for a dollar sign, so `$${` for a literal `${`. Keys are taken as they are. In a list of address blocks,
-  `${file:/path}` stands for [all the blocks in that file](edge.md#ip-allowlists-and-blocklists), one on each line.
-- **Templates**: `{client_ip}`, `{host}`, `{path}`, `{request_id}` and [further fields](paths.md#templates) are replaced
-  for each request, in header values, redirects, `rewrite.host` and bodies of direct responses. Values are
-  [encoded for their place](paths.md#templates). Write `{lbrace}` for a brace before a name.
-- **Precedence**, from lowest to highest: default, `profile`, `defaults`, `policies.NAME`, the route or cluster itself. Keys are merged
-  one by one, in blocks one level deep. `off` clears a block. [Header edits](rewriting.md#header-edits) are merged by name.
-- **Sizes** of files, aliases and regexes have [limits](limits.md).
+- **Many blocks have a shorthand,** in which you give only the value of their main key. `retry: 2` means `retry: { num_retries: 2 }`.
+- **`off` turns a feature off,** and so does `false`.
+- **Mistakes are not ignored.** An unknown key, a key without a value, and two mutually exclusive keys such as `redirect` and
+  `direct_response` are all errors. Only top-level keys that start with `x-` are skipped, so you can use them to hold YAML anchors.
+- **The syntax is YAML 1.2.** Anchors and `<<` merges work. Duplicate keys, tabs in indentation, tags and multiple documents are errors.
+- **Values can come from environment variables and files,** with `${NAME}`, `${NAME:-default}` and `${file:/path}`. Such values are treated as
+  [secrets](secrets.md). Write `$$` for a dollar sign, and therefore `$${` for a literal `${`. Nothing is substituted in keys. In a list of
+  addresses, `${file:/path}` stands for [all the addresses in that file](edge.md#ip-allowlists-and-blocklists), one on each line.
+- **Templates insert values from the request** into header values, redirects, `rewrite.host` and the bodies of direct responses. You can use
+  `{client_ip}`, `{host}`, `{path}`, `{request_id}` and [other fields](paths.md#templates), and each is escaped to suit the place where it
+  appears. Write `{lbrace}` for a literal brace before a name.
+- **Files, YAML aliases and regexes have [size limits](limits.md).**
 
-| value | written |
+| Type | How to write it |
 |---|---|
-| duration | `250ms` `5s` `1m30s` `2h` `1d` (us ms s m h d) |
-| size | `64KiB` `10MiB` `1GiB`; `64KB` is 64000 |
-| percentage | `5%` `0.1%` |
-| rate | `100/s` `600/m` `10000/h` |
-| address | `host:port`, `:8080` (all interfaces), `\"[::1]:8080\"`, `unix:/run/app.sock` |
-| key | `client_ip` `host` `path` `route` `tls_peer` `header:NAME` `cookie:NAME` `query:NAME` |
-| regex | the whole value must match |
-| status | `503`, `\"500-599\"`, `\"5xx\"` |
+| duration | `250ms`, `5s` or `1m30s`. The units are `us`, `ms`, `s`, `m`, `h` and `d`. |
+| size | `64KiB`, `10MiB` or `1GiB`. Decimal units work too, so `64KB` is 64,000 bytes. |
+| percentage | `5%` or `0.1%` |
+| rate | `100/s`, `600/m` or `10000/h` |
+| address | `host:port`, `:8080` for all interfaces, `\"[::1]:8080\"` or `unix:/run/app.sock` |
+| key | A request attribute: `client_ip`, `host`, `path`, `route`, `tls_peer` (the identity in the client's certificate), `header:NAME`, `cookie:NAME` or `query:NAME` |
+| regex | A regular expression, which must match the whole value unless the key's description says otherwise |
+| status | `503`, `\"500-599\"` or `\"5xx\"` |
 
-Types in the tables: `A | B` is one of both, `T+` one value or a list, `[T]` a list, `{T}` a map by name. The default `—` means not set.
+Each block has a table below, followed by the tables of the blocks inside it. In the type column, `A | B` means either type, `T+` one value or
+a list of them, `[T]` a list, and `{T}` a map from names to values. Words that are separated by spaces are the values to choose from. A
+default of `—` means that the key is not set.
 ";
 
 /// What `effective::widen_limits` sets. It is not in the tables, because those are also the JSON Schema.
 const MESH_DEFAULTS: &str = "
 ### Defaults in a mesh
 
-With `mesh`, listeners with `original_destination` have wider defaults, because the applications have limits of their own.
+In a `mesh`, listeners with `original_destination` have more generous defaults, because the applications already enforce their own limits.
 
 | block | defaults |
 |---|---|
@@ -87,7 +98,10 @@ pub fn markdown() -> String {
         .map(|table| (table, parent_of(table, &tables)))
         .collect();
     push_children(&mut out, &parents, None);
-    out.push_str("\n## Codes\n\n| code | meaning |\n|---|---|\n");
+    out.push_str("\n## Codes\n\n\
+         Every problem in a configuration is reported with a code. An error (E) keeps the file from being loaded. A warning (W)\n\
+         fails `bellwether check` only with `--strict`, and a hint (H) points out something that is valid but may be unintended.\n\n\
+         | code | meaning |\n|---|---|\n");
     for (code, meaning) in CODES {
         let _infallible = writeln!(out, "| {code} | {meaning} |");
     }
@@ -136,7 +150,7 @@ fn section(table: &Table) -> String {
     if let Some(flat) = table.flat {
         let _infallible = writeln!(
             out,
-            "| … | [{flat}](#{flat}) | | every key of that table may stand here |"
+            "| … | [{flat}](#{flat}) | | You can also set any key from that table here. |"
         );
     }
     out

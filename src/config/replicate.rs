@@ -9,33 +9,33 @@ words! {
 }
 
 object! {
-    /// Sends every write to all endpoints, for services that do not replicate; see [replication](replication.md).
+    /// [Write replication](replication.md) copies every write to all endpoints, for services that have no replication of their own. Set it to `true` to use the defaults.
     Replicate = "replicate", short_true true {
-        /// folder on a local disk for writes that an endpoint still lacks
+        /// A directory on a local disk for the writes that have not yet reached every endpoint, so that they survive a restart of the proxy.
         late: Option<Sp<OutputPath>> = none as "in memory";
-        /// size of the writes that one endpoint may lack; above it the endpoint is incomplete
+        /// The maximum size of the undelivered writes for one endpoint. Beyond it, writes are dropped, and the endpoint is marked as incomplete until you repair it.
         max_late: Option<Sp<Size>> = none as "1GiB; 64MiB in memory";
-        /// makes each path a register that a majority keeps: latest = the last write wins, all = conflicts are kept
+        /// Treats each path as a versioned value (a *register*) that is written to and read from a majority of the endpoints. With `latest`, the last write wins, and with `all`, conflicting writes are all kept.
         versions: Option<Sp<KeptVersions>> = none;
-        /// each store of the registers is an etcd of its own
+        /// Stores the values of `versions` in etcd. Each endpoint must be an independent etcd cluster.
         etcd: Option<Sp<ReplicateEtcd>> = none as "stores that keep `x-bellwether-version`";
-        /// headers, such as credentials, of the requests for the [roster](replication.md#the-roster) of the stores
+        /// Headers, such as credentials, with which the proxy reads and writes the [roster](replication.md#the-roster), which records the endpoints that count towards a majority.
         roster_headers: Option<Sp<Map<Secret>>> = none;
-        /// endpoints that lack the earlier writes; see [changing the endpoints](replication.md#changing-the-endpoints) and [changing the stores](replication.md#changing-the-stores)
+        /// Endpoints that you are adding, and that do not have the earlier writes yet. Follow the steps for clusters [without `versions`](replication.md#changing-the-endpoints) or [with it](replication.md#changing-the-stores).
         joining: Option<Sp<Many<ConfigAddress>>> = none;
-        /// endpoints that are ceasing to be stores
+        /// Endpoints that you are removing from a cluster with `versions`. List them here until their data has been copied.
         leaving: Option<Sp<Many<ConfigAddress>>> = none;
     }
 }
 
 object! {
-    /// Registers in etcd. A bare value is the prefix.
+    /// Uses etcd to store the values of a cluster with `replicate.versions`. As a shorthand, you can give just the value of `prefix`.
     ReplicateEtcd = "replicate_etcd", short prefix {
-        /// text before the path in each key
+        /// The text that is put before a request's path to form its key in etcd.
         prefix: Sp<String> = req;
-        /// user that may read and write these keys, if etcd requires one
+        /// An etcd user that may read and write the keys under `prefix`, if etcd requires authentication.
         user: Option<Sp<String>> = none;
-        /// password of that user
+        /// The password for `user`.
         password: Option<Sp<Secret>> = none;
     }
 }

@@ -21,37 +21,37 @@ words! {
 }
 
 object! {
-    /// A condition for requests, and what to do with them. The first route that matches is used.
+    /// A route selects requests with `match`, and says what to do with them. Routes are tried in order, and the first match wins. A route has one action: `cluster`, `weighted_clusters`, `redirect`, `direct_response`, `files` or `transaction`. On a listener with `original_destination`, a route without an action forwards the request to where it was addressed.
     Route = "route" {
-        /// stable key for state and metrics: name your routes
+        /// Identifies the route in metrics and logs, and keeps its state across reloads. Name every route, because the default changes when routes are reordered.
         name: Option<Sp<String>> = none as "`route-N`";
-        /// names of listeners
+        /// The names of the listeners to which the route applies.
         listeners: Option<Sp<Many<String>>> = none as "all inbound";
-        /// `NAMESPACE/ACCOUNT`, with `*` for a part: only proxies with such a `runtime.workload` have the route
+        /// Limits the route to proxies whose `runtime.workload` matches, so that different sidecars can share a file. Write `NAMESPACE/ACCOUNT`, where either part can be `*`.
         workloads: Option<Sp<Many<String>>> = none as "all";
-        /// all keys must match; several values in one key = any of them
+        /// The conditions that a request must meet to use this route.
         matches @ "match": Sp<RouteMatch> = "{}" as "everything";
-        /// exactly one of cluster, weighted_clusters, redirect, direct_response, files, transaction; none passes a captured request on to what was called
+        /// The name of the cluster to which requests are forwarded.
         cluster: Option<Sp<String>> = none;
-        /// name → weight
+        /// Splits requests between several clusters, for example for a canary release. Each entry maps a cluster's name to its relative weight.
         weighted_clusters: Option<Sp<Map<WeightedCluster>>> = none;
-        /// requests with the same key go to the same cluster
+        /// A request attribute, such as `cookie:NAME`. Requests that have the same value go to the same one of the `weighted_clusters`.
         split_key: Option<Sp<Many<HashKey>>> = none as "random";
-        /// redirects to another URL
+        /// Responds with a redirect to another URL.
         redirect: Option<Sp<Arc<Redirect>>> = none;
-        /// responds without a service
+        /// Sends a fixed response without contacting any service.
         direct_response: Option<Sp<Arc<DirectResponse>>> = none;
-        /// serves files from a folder; beside a cluster, that gets the requests for which there is no file
+        /// Serves static files from a directory. If the route also has a cluster, that gets the requests for which no file exists.
         files: Option<Sp<Arc<super::content::Files>>> = none;
-        /// sends requests to several services, all or nothing
+        /// Runs a distributed transaction (a saga), whose requests to several services are either all completed or all undone.
         transaction: Option<Sp<Arc<Transaction>>> = none;
-        /// values that a read of a register with `versions: all` returns after concurrent writes
+        /// Whether a read returns `all` the values of [conflicting writes](replication.md#conflicts) or only the `latest`. It applies to clusters with `replicate.versions: all`.
         conflicts: Option<Sp<KeptVersions>> = none as "all";
-        /// change the request before it is sent
+        /// Changes the path or host of a request before it is forwarded.
         rewrite: Option<Sp<Arc<Rewrite>>> = none;
-        /// sends duplicates elsewhere; their responses are ignored, and failures do not count
+        /// Sends a copy of each request to other clusters, whose responses and failures are ignored.
         mirror: Option<Sp<Many<Mirror>>> = none;
-        /// name in `policies`
+        /// The name of an entry in `policies` whose settings the route inherits.
         policy_name @ "policy": Option<Sp<String>> = none;
         ..policy: Policy;
     }
@@ -87,15 +87,15 @@ impl Route {
 }
 
 object! {
-    /// A share of a route's requests. A bare number is `weight`.
+    /// One share of a [traffic split](rewriting.md#traffic-splitting-and-mirroring). As a shorthand, you can give just the value of `weight`.
     WeightedCluster = "route.weighted_cluster", short weight {
-        /// share, relative to the other entries
+        /// This entry's share of the requests, relative to the weights of the other entries.
         weight: Sp<u32> = req;
-        /// changes to the requests of this share, after those of the route
+        /// Header edits for the requests in this share, which are applied after the route's own.
         request_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
-        /// changes to the responses of this cluster, after those of the route
+        /// Header edits for this cluster's responses, which are applied after the route's own.
         response_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
-        /// responds with this status; the name of the entry is then not that of a cluster
+        /// Answers this share with an error status instead of forwarding it. The entry's name is then only a label, and not a cluster.
         status: Option<Sp<u32>> = none in (400, 599);
     }
 }
@@ -109,147 +109,147 @@ impl WeightedCluster {
 }
 
 object! {
-    /// Conditions that a request must meet to take a route.
+    /// A request must meet all the conditions that you set. If a condition lists several values, any one of them is enough. [Path matching](paths.md) explains how paths are normalised first.
     RouteMatch = "route.match" {
-        /// exact, `"*.example.com"` or `shop.*`; port ignored
+        /// Matches the request's host, either exactly or with a wildcard such as `"*.example.com"` or `shop.*`. The port is ignored.
         host: Option<Sp<Many<HostPatternText>>> = none as "any";
-        /// exact; at most one of path, path_prefix, path_regex
+        /// Matches exactly this path. Use at most one of `path`, `path_prefix` and `path_regex`.
         path: Option<Sp<Many<UrlPath>>> = none;
-        /// whole segments: `/api` matches `/api` and `/api/x`, not `/apix`
+        /// Matches this path and everything below it, by whole segments: `/api` matches `/api` and `/api/x`, but not `/apix`.
         path_prefix: Option<Sp<Many<UrlPath>>> = none;
-        /// whole path
+        /// A regex that must match the whole path.
         path_regex: Option<Sp<RegexText>> = none;
-        /// that of the client's connection, or the one that `trusted_proxies` report
+        /// Matches the scheme of the client's connection, or the scheme that one of the `trusted_proxies` reports.
         scheme: Option<Sp<Scheme>> = none as "any";
-        /// request methods
+        /// Matches the request's HTTP method.
         method: Option<Sp<Many<Method>>> = none as "any";
-        /// names case-insensitive
+        /// Conditions on request headers, by header name. The names are case-insensitive.
         headers: Option<Sp<Map<ValueMatch>>> = none;
-        /// query parameters
+        /// Conditions on query parameters, by parameter name.
         query: Option<Sp<Map<ValueMatch>>> = none;
-        /// content-type application/grpc and this service/method
+        /// Matches gRPC calls (content type `application/grpc`) by service and method.
         grpc: Option<Sp<GrpcMatch>> = none;
-        /// the client's address, as determined with `trusted_proxies`
+        /// Matches the client's IP address. Behind `trusted_proxies`, this is the address that they report.
         client_ip: Option<Sp<Many<Cidr>>> = none;
-        /// SPIFFE ID in the client's verified certificate, `spiffe://prod/ns/shop/sa/*`
+        /// Matches the SPIFFE ID in the client's verified certificate, with a pattern such as `spiffe://prod/ns/shop/sa/*`.
         peer: Option<Sp<Many<String>>> = none;
-        /// port that the client has connected to; for a captured connection, that of its original destination
+        /// Matches the port to which the client connected. For a captured connection, this is the original destination port.
         port: Option<Sp<Many<u32>>> = none as "any";
-        /// `NAME.NAMESPACE` of the Service whose address an outbound connection of a mesh has called, whatever the host
+        /// Matches outbound calls in a mesh to this Kubernetes Service, given as `NAME.NAMESPACE`. It goes by the destination address, whatever the `Host` header says.
         service: Option<Sp<Many<String>>> = none as "any";
     }
 }
 
 object! {
-    /// A condition on a header or a query parameter. A bare value is `exact`.
+    /// A condition on a header or query parameter. Set exactly one of these keys. As a shorthand, you can give just the value of `exact`.
     ValueMatch = "value_match", short exact {
-        /// exactly one key of this table
+        /// The value must equal this text.
         exact: Option<Sp<String>> = none;
-        /// starts with
+        /// The value must start with this text.
         prefix: Option<Sp<String>> = none;
-        /// ends with
+        /// The value must end with this text.
         suffix: Option<Sp<String>> = none;
-        /// contains
+        /// The value must contain this text.
         contains: Option<Sp<String>> = none;
-        /// matches as a whole
+        /// The whole value must match this regex.
         regex: Option<Sp<RegexText>> = none;
-        /// true = is present, false = is absent
+        /// `true` requires the header or parameter to be present, and `false` requires it to be absent.
         present: Option<Sp<bool>> = none;
     }
 }
 
 object! {
-    /// gRPC calls.
+    /// Matches gRPC calls by their service and method.
     GrpcMatch = "match.grpc" {
-        /// `shop.v1.Cart`
+        /// The full name of the gRPC service, such as `shop.v1.Cart`.
         service: Sp<String> = req;
-        /// names of calls
+        /// The names of the service's methods to match.
         method: Option<Sp<Many<String>>> = none as "any";
     }
 }
 
 object! {
-    /// Redirects to another URL.
+    /// [Redirects](rewriting.md#redirects) the client. Either replace individual parts of the request's URL, or give the whole target in `url`.
     Redirect = "route.redirect" {
-        /// scheme of the target
+        /// The scheme to redirect to.
         scheme: Option<Sp<Scheme>> = none as "same";
-        /// host of the target
+        /// The host to redirect to.
         host: Option<Sp<String>> = none as "same";
-        /// port of the target
+        /// The port to redirect to.
         port: Option<Sp<u32>> = none as "default of scheme" in (1, 65_535);
-        /// path of the target
+        /// The path to redirect to.
         path: Option<Sp<String>> = none as "same";
-        /// replaces the matched prefix
+        /// Replaces the prefix that the route matched, and keeps the rest of the path.
         path_prefix: Option<Sp<UrlPath>> = none;
-        /// the whole target in place of the keys above, with `$1` for a group of `path_regex`; `{?query}` keeps the query
+        /// The whole target URL, instead of its individual parts. `$1` inserts a capture group of `path_regex`, and `{?query}` keeps the query string.
         url: Option<Sp<String>> = none;
-        /// 301 302 303 307 308
+        /// The status of the redirect: 301, 302, 303, 307 or 308.
         status: Sp<u32> = "308";
     }
 }
 
 object! {
-    /// Responds without a service.
+    /// A response that the proxy sends itself, without contacting any service.
     DirectResponse = "route.direct_response" {
-        /// 200 to 599; in a `fallback`, that of the error unless it is written
+        /// The HTTP status, from 200 to 599. In a `fallback`, the default is the status of the original error.
         status: Sp<u32> = "200";
-        /// text, may contain templates
+        /// The response body, which may contain templates such as `{request_id}`.
         body: Option<Sp<String>> = none;
-        /// file that is sent
+        /// A file to send as the response body. Templates in it are not expanded.
         body_file: Option<Sp<FilePath>> = none;
-        /// headers of the answer
+        /// The headers to send with the response.
         headers: Option<Sp<Map<String>>> = none;
-        /// status in gRPC answers
+        /// The gRPC status to send if the request is a gRPC call.
         grpc_status: Option<Sp<GrpcStatus>> = none as "by status";
     }
 }
 
 object! {
-    /// Changes to the request before it is sent.
+    /// [Rewrites](rewriting.md) the path or host of a request before it is forwarded.
     Rewrite = "route.rewrite" {
-        /// replaces the matched `path_prefix`
+        /// Replaces the prefix that the route matched, and keeps the rest of the path.
         path_prefix: Option<Sp<UrlPath>> = none;
-        /// replaces the path
+        /// Replaces the whole path.
         path: Option<Sp<UrlPath>> = none;
-        /// replaces what a regex finds
+        /// Rewrites the path with a regex and a substitution.
         regex: Option<Sp<RewriteRegex>> = none;
-        /// literal, or `{endpoint}`
+        /// The `Host` header to send to the service. `{endpoint}` stands for the endpoint that was chosen.
         host: Option<Sp<String>> = none as "client's Host";
-        /// redirects and cookies that are [moved back](rewriting.md#redirects-and-cookies) below the matched prefix; auto = those that would not work otherwise
+        /// Which of the service's [redirects and cookie paths](rewriting.md#redirects-and-cookies) are translated back to the prefix that clients use. `auto` changes only those that would not work otherwise.
         responses: Sp<RewriteResponses> = "auto";
-        /// turns `http://` into `https://` in the service's redirects, for clients that use HTTPS
+        /// Changes `http://` to `https://` in the service's redirects if the client uses HTTPS. Use it for a service that ignores `X-Forwarded-Proto`.
         https_redirects: Sp<bool> = "false";
     }
 }
 
 object! {
-    /// Replace by regex.
+    /// Rewrites a request's path with a regular expression.
     RewriteRegex = "rewrite.regex" {
-        /// matched against the whole path
+        /// A regex that is matched against the whole path.
         pattern: Sp<RegexText> = req;
-        /// `$1` or `\1`, `$${name}`; `$$$$` for a dollar sign
+        /// The new path. `$1` or `\1` inserts a numbered capture group, `$${name}` a named one, and `$$$$` a literal dollar sign.
         substitution: Sp<String> = req;
     }
 }
 
 object! {
-    /// Sends duplicates of requests to another cluster.
+    /// Traffic mirroring (shadowing) sends copies of requests to another cluster and discards its responses, for example to try a new version with real traffic.
     Mirror = "route.mirror" {
-        /// the cluster that gets the duplicates
+        /// The cluster that receives the copies.
         cluster: Sp<String> = req;
-        /// share of the requests
+        /// The percentage of requests to mirror.
         percent: Sp<Percent> = "100%";
     }
 }
 
 object! {
-    /// Changes to headers, in this order: remove, set, add.
+    /// [Edits the headers](rewriting.md#header-edits) of a request or response. `remove` is applied first, then `set`, and then `add`.
     HeaderEdits = "header_edits" {
-        /// replaces all values of a header
+        /// Headers to set, replacing any existing values.
         set: Option<Sp<Map<String>>> = none;
-        /// adds one more value
+        /// Headers to add, keeping any existing values.
         add: Option<Sp<Map<String>>> = none;
-        /// removes headers; `x-auth-*` removes all such that the sender has sent
+        /// Headers to remove. A pattern such as `x-auth-*` removes the matching headers that the sender supplied, but not those that the proxy adds.
         remove: Option<Sp<Many<HeaderName>>> = none;
     }
 }

@@ -34,83 +34,83 @@ words! {
 }
 
 object! {
-    /// Metrics and logs.
+    /// Settings for metrics, logs and distributed tracing.
     Telemetry = "telemetry" {
-        /// Prometheus metrics
+        /// Exposes metrics for Prometheus to scrape.
         metrics: Sp<Option<Metrics>> = "{}" as "on, on the admin address";
-        /// one line per request
+        /// Logs one line for each request.
         access_log: Sp<Option<AccessLog>> = "{}" as "text on a terminal, else json, to stdout";
-        /// the program's own log
+        /// The proxy's diagnostic log, which is written to standard error.
         log: Sp<Log> = "{}" as "info, stderr";
-        /// spans for a collector
+        /// Sends traces to an OpenTelemetry collector.
         tracing: Sp<Option<Tracing>> = "off";
     }
 }
 
 object! {
-    /// Prometheus metrics.
+    /// Settings for the [Prometheus metrics](metrics.md).
     Metrics = "telemetry.metrics" {
-        /// additional read-only listener: `/metrics`, `/livez`, `/readyz`, `/startupz`
+        /// Opens a separate read-only listener for `/metrics`, `/livez`, `/readyz` and `/startupz`, so that you do not have to expose the admin API.
         address: Option<Sp<ConfigAddress>> = none;
-        /// path of the scrape
+        /// The path at which the metrics are served. A change requires a restart.
         path: Sp<UrlPath> = "/metrics";
-        /// constant labels
+        /// Constant labels to add to every series.
         labels: Option<Sp<Map<String>>> = none;
-        /// bounds of latency histograms
+        /// The upper bounds of the buckets in latency histograms.
         buckets: Option<Sp<List<Duration>>> = none as "1ms … 10s";
-        /// endpoints of a cluster with metrics of their own; the others are added up as `other`
+        /// The maximum number of endpoints per cluster that get their own series. The rest are added up under `endpoint="other"`.
         max_endpoints: Sp<u32> = "100" in (0, 100_000);
-        /// series that are exported while they are 0; auto: all, but above 100 routes or clusters not those of unused ones ([metrics](metrics.md#series-that-are-0))
+        /// Which series are [exported while they are still 0](metrics.md#series-that-are-0). `auto` exports all of them, but leaves out unused routes and clusters if you have more than 100 of either.
         zeros: Sp<MetricZeros> = "auto";
     }
 }
 
 object! {
-    /// One line per request.
+    /// The [access log](access-log.md) records what happened to each request, in one line.
     AccessLog = "telemetry.access_log" {
-        /// auto: text on a terminal, else json; combined: as Apache and nginx write it
+        /// The format of the lines. `auto` uses text on a terminal and JSON otherwise. `combined` is the format of Apache and nginx.
         format: Sp<AccessLogFormat> = "auto";
-        /// the [built-in fields](access-log.md#fields) that a line has, in this order
+        /// The [built-in fields](access-log.md#fields) to log, in this order.
         include: Option<Sp<Many<String>>> = none as "all";
-        /// stdout, stderr, or a file path (reopened on SIGUSR1)
+        /// Where the log is written: `stdout`, `stderr` or the path of a file. SIGUSR1 reopens the file, for log rotation.
         output: Sp<String> = "stdout";
-        /// errors = error responses of the proxy and 5xx; slow = above `slower_than`
+        /// Which requests are logged. `errors` selects 5xx responses and the proxy's own errors, and `slow` selects requests that exceed `slower_than`.
         only: Sp<LogOnly> = "all";
-        /// requests that take longer are slow
+        /// A request that takes longer than this counts as slow for `only: slow`.
         slower_than: Sp<Duration> = "1s" in (1, u32::MAX);
-        /// share of requests that are logged; errors always are
+        /// The percentage of requests to log. Errors are never dropped by sampling.
         sample: Sp<Percent> = "100%";
-        /// headers whose values `fields` shows as `***`
+        /// The headers whose values are replaced by `***` if you log them in `fields`.
         redact: Sp<Many<HeaderName>> = "[authorization, cookie, set-cookie, proxy-authorization]" as "authorization, cookie, set-cookie, proxy-authorization";
-        /// extra fields: templates, also with `{query}`, `{scheme}`, `{header:NAME}` and `{response_header:NAME}`
+        /// Custom fields to add to each line. Their values are templates, which can also use `{query}`, `{scheme}`, `{header:NAME}` and `{response_header:NAME}`.
         fields: Option<Sp<Map<String>>> = none;
     }
 }
 
 object! {
-    /// The program's own log.
+    /// The proxy's diagnostic log, which is written to standard error.
     Log = "telemetry.log" {
-        /// lowest level that is logged
+        /// The lowest severity that is logged.
         level: Sp<LogLevel> = "info";
-        /// auto: text on a terminal, else json
+        /// The format of the lines. `auto` uses text on a terminal and JSON otherwise.
         format: Sp<LogFormat> = "auto";
     }
 }
 
 object! {
-    /// Spans for a collector.
+    /// [Distributed tracing](tracing.md) sends spans to an OpenTelemetry collector. The standard `OTEL_*` environment variables fill in `sample`, `propagation`, `service_name` and `headers` if you leave them out.
     Tracing = "telemetry.tracing" {
-        /// `http://otel:4318` or `grpc://otel:4317`; with TLS, `https` or `grpcs`
+        /// The collector's OTLP address, such as `http://otel:4318` or `grpc://otel:4317`. Use `https` or `grpcs` for TLS.
         otlp: Sp<Url> = req;
-        /// share of requests that are traced, among those whose client has not decided
+        /// The percentage of requests to trace. If a client has already made a sampling decision, that applies instead.
         sample: Sp<Percent> = "1%";
-        /// headers that carry the context
+        /// The header formats that carry the trace context: W3C `traceparent`, Zipkin's B3, or both.
         propagation: Sp<Many<Propagation>> = "[w3c]" as "w3c";
-        /// name of this service; where this or another key is not written, its `OTEL_*` variable applies
+        /// The service name under which the proxy's spans appear.
         service_name: Sp<String> = "bellwether";
-        /// headers of every export, such as an API key
+        /// Headers to send to the collector with every export, such as an API key.
         headers: Option<Sp<Map<Secret>>> = none;
-        /// for `https` and `grpcs`
+        /// TLS settings for an `https` or `grpcs` collector.
         tls: Sp<ClusterTls> = "true" as "system roots";
     }
 }

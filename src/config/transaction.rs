@@ -34,85 +34,85 @@ words! {
 }
 
 object! {
-    /// The store of [transactions](transactions.md). Another file or database needs a restart.
+    /// The store in which the proxy records [distributed transactions](transactions.md), so that it can finish them after a crash. Switching to another file or database requires a restart.
     Transactions = "transactions" {
-        /// SQLite file on a local disk; exactly one of file, postgres
+        /// Stores transactions in this SQLite file, which must be on a local disk. Set either this or `postgres`.
         file: Option<Sp<OutputPath>> = none;
-        /// database that several proxies share
+        /// Stores transactions in a PostgreSQL database, which several proxies can share.
         postgres: Option<Sp<TransactionsPostgres>> = none;
-        /// time for which results are kept for their idempotency keys
+        /// How long a result is kept, so that a request with the same idempotency key gets it instead of running again.
         remember: Sp<Duration> = "24h" in (1_000, u32::MAX);
-        /// size of all results; above it the oldest are deleted early
+        /// The maximum total size of the stored results. Beyond it, the oldest are deleted early.
         max_size: Sp<Size> = "1GiB";
-        /// running transactions of this proxy, including stuck ones; above it 503 `overflow`
+        /// The maximum number of transactions that this proxy runs at once, including stuck ones. Further requests get 503 `overflow`.
         max_running: Sp<u32> = "1000" in (1, 100_000);
     }
 }
 
 object! {
-    /// PostgreSQL as the store of transactions. The proxy creates its tables.
+    /// Stores distributed transactions in PostgreSQL. The proxy creates the tables that it needs. As a shorthand, you can give just the value of `url`.
     TransactionsPostgres = "transactions.postgres", short url {
-        /// `postgres://user:password@host:5432/database`; of several hosts, the first that accepts writes is used
+        /// The connection URL, such as `postgres://user:password@host:5432/database`. If it lists several hosts, the first that accepts writes is used.
         url: Sp<Secret> = req;
-        /// TLS to the database
+        /// TLS settings for the connection to the database.
         tls: Sp<Option<ClusterTls>> = "off";
     }
 }
 
 object! {
-    /// Requests to several services that are all completed or all undone; see [transactions](transactions.md).
+    /// A [distributed transaction](transactions.md) (a saga) sends requests to several services, and either completes all of them or undoes them.
     Transaction = "route.transaction" {
-        /// 1 to 16 steps, in their order
+        /// The 1 to 16 steps of the transaction, in the order in which they run.
         steps: Sp<List<TransactionStep>> = req;
-        /// step whose response to `do` the client gets
+        /// The name of the step whose `do` response is returned to the client.
         answer: Option<Sp<String>> = none as "a summary";
-        /// sends the requests of all steps at once
+        /// Runs the steps in parallel instead of one after another.
         together: Sp<bool> = "false";
-        /// time in which a `do` is sent or repeated, at most 1h; `confirm` and `undo` have no deadline
+        /// How long the proxy may keep sending or retrying `do` requests, up to 1 hour. `confirm` and `undo` are retried without a deadline.
         deadline: Sp<Duration> = "30s" in (1, u32::MAX);
-        /// time in which a `do` in doubt is repeated for the sake of its `undo`; services must remember keys for longer
+        /// How long a `do` with an unknown outcome is repeated if its `undo` needs the response. Your services must remember idempotency keys for longer than this.
         repeat_for: Sp<Duration> = "1h" in (1, u32::MAX);
-        /// time for which the client waits; then it gets 202, and the transaction continues
+        /// How long the client waits for the result. It then gets 202, and the transaction continues in the background.
         wait: Sp<Duration> = "10s";
-        /// separates the idempotency keys of clients, besides the user that `allow` has verified; must not be a token that is renewed
+        /// The request attributes that identify a client, besides any user that `allow` has verified, so that each client has its own idempotency keys. Do not use a token that gets renewed, or a repeated request can run twice.
         caller: Sp<Many<HashKey>> = "tls_peer";
-        /// headers of the client that are sent with every `do` and never stored
+        /// The client's headers to forward with every `do`, such as `authorization`. They are never stored.
         pass: Option<Sp<Many<HeaderName>>> = none;
     }
 }
 
 object! {
-    /// One step of a transaction. It has `do` or `confirm`, or both.
+    /// One step of a distributed transaction. It needs `do`, `confirm`, or both.
     TransactionStep = "transaction.step" {
-        /// letters, digits, `_` and `-`
+        /// The name of the step, which may contain letters, digits, `_` and `-`.
         name: Sp<String> = req;
-        /// cluster that gets the requests
+        /// The cluster that receives this step's requests.
         cluster: Sp<String> = req;
-        /// does or prepares the work
+        /// The request that performs or prepares the step's work.
         action @ "do": Option<Sp<StepRequest>> = none;
-        /// sent after every `do` has succeeded, until it succeeds
+        /// The request that commits the step. It is sent once every `do` has succeeded, and is retried until it succeeds.
         confirm: Option<Sp<StepRequest>> = none;
-        /// reverts the `do`; `none` if its effect may stay. Only the last `do` can go without this key
+        /// The request that compensates for `do` if the transaction fails, or `none` if the effect may stay. Only the last step with a `do` may omit it.
         undo: Option<Sp<StepRequest>> = none;
     }
 }
 
 object! {
-    /// A request of a step. Path, JSON and headers can contain `{transaction}`, `{request:/pointer}` and `{STEP:/pointer}`.
+    /// A request that a transaction step sends. In its path, `json` and `headers`, `{transaction}` inserts the transaction's ID, `{request:/pointer}` a value from the client's JSON body, and `{STEP:/pointer}` a value from that step's response. As a shorthand, you can give just the value of `request`.
     StepRequest = "transaction.request", short request {
-        /// `METHOD /path`
+        /// The method and path, such as `POST /orders`.
         request: Sp<String> = req;
-        /// body, written as YAML; at most one of json, content
+        /// A JSON body to send, which you write as YAML. Set at most one of `json` and `content`.
         json: Option<Sp<JsonTemplate>> = none;
-        /// request = the body of the client
+        /// `request` sends the body of the client's request, and `none` sends no body.
         content: Option<Sp<StepContent>> = none as "request for `do`, otherwise none";
-        /// further headers; values without placeholders are never stored
+        /// Extra headers to send. Values without placeholders are never stored, so they can contain secrets.
         headers: Option<Sp<Map<Secret>>> = none;
-        /// time for the whole response
+        /// The time limit for receiving the whole response.
         timeout: Sp<Duration> = "5s" in (1, u32::MAX);
-        /// only for `do`: may be sent again after it may have been executed
+        /// Whether a `do` may be sent again when it might already have been executed. Turn it on if the service honours `Idempotency-Key`.
         repeat: Option<Sp<bool>> = none as "true for idempotent methods";
-        /// 4xx statuses that are final: to `do`, no request with its key had an effect; to `confirm` or `undo`, done. 202, 302, 303: done, even with `retry-after`
+        /// Statuses that the proxy may [treat as final](transactions.md#what-a-response-means). For `do`, a listed 4xx proves that no attempt had any effect. For `confirm` and `undo`, it counts as success. A listed 202, 302 or 303 counts as success even with `Retry-After`.
         settled_by: Option<Sp<Many<u32>>> = none;
     }
 }

@@ -85,7 +85,7 @@ pub struct Metric {
     pub unit: Unit,
     /// Label names, in the order of a scrape.
     pub labels: &'static [&'static str],
-    /// Description: one sentence without a full stop.
+    /// Description: one line without a final full stop.
     pub help: &'static str,
     section: Section,
     /// Labels whose values are a closed list, with that list.
@@ -179,195 +179,195 @@ register! {
     // Sections, with the metrics that `scrape.rs` writes: readings, and counters that are exported only at times.
     Requests "Requests" {
         REQUESTS = Counter "bellwether_requests_total" Count ["route", "code", "outcome": OutcomeLabel]
-            "Completed requests, by status (none: no response) and outcome";
+            "Completed client requests, by HTTP status and outcome. The code is `none` if no response was sent";
         GRPC_ERRORS = Counter "bellwether_grpc_errors_total" Count ["route", "grpc_status"]
-            "Calls that ended with a gRPC status other than 0, by its number; a series appears with its first call";
+            "gRPC calls that ended with a status other than OK, by numeric status. Each series appears with its first error";
     }
     Callers "Callers in a mesh" {}
     Retries "Retries and deadlines" {}
     Fallbacks "Fallbacks" {}
     RateLimits "Rate limits" {}
-    Fleet "Fleet" {
+    Fleet "State shared between proxies" {
         FLEET_QUESTIONS = Counter "bellwether_fleet_questions_total" Count ["question": FleetQuestion, "result": FleetResult]
-            "Questions to the store that proxies share, by result; without an answer in time the proxy goes on alone";
+            "Queries to the Redis in which proxies share rate limits and sessions. `late` means that the query timed out, and `lost` that Redis was unreachable or refused it";
         FLEET_CONNECTIONS = Gauge "bellwether_fleet_connections" Count []
-            "Workers that are connected to the store that proxies share";
+            "Worker threads that are connected to the Redis in which proxies share their state";
         FLEET_VOTER_UP = Gauge "bellwether_fleet_voter_up" Count []
-            "1 if the Raft voter of this proxy leads a majority or follows a leader, otherwise 0; only on voters";
+            "1 if this proxy leads a Raft majority or follows a Raft leader, otherwise 0. Only the voters of `fleet.raft` export it";
     }
-    Copies "Copies of writes" {
+    Copies "Write replication" {
         COPIES = Counter "bellwether_copies_total" Count ["cluster", "result"]
-            "Tries to deliver a write to one endpoint, and copies that were dropped";
+            "Attempts to deliver a replicated write to one endpoint, by result. `dropped` counts deliveries that were given up";
         LATE_WRITES = Gauge "bellwether_late_writes" Count ["cluster", "endpoint"]
-            "Writes that an endpoint still lacks although their clients have a response";
+            "Replicated writes whose clients already have a response, but that have not yet reached this endpoint";
         LATE_BYTES = Gauge "bellwether_late_bytes" Bytes ["cluster", "endpoint"]
-            "Size of the late writes of an endpoint";
+            "Total size of the replicated writes whose clients already have a response, but that have not yet reached this endpoint";
         INCOMPLETE = Gauge "bellwether_endpoint_incomplete" Count ["cluster", "endpoint"]
-            "1 if an endpoint may differ from the others until an operator repairs it";
+            "1 if the data of an endpoint under `replicate` may differ from the others. It stays 1 until an operator repairs and accepts the endpoint";
     }
     Transactions "Transactions" {
         TRANSACTIONS = Counter "bellwether_transactions_total" Count ["route", "result"]
-            "Transactions by result; an unknown one is counted again when an operator has decided it";
+            "Distributed transactions, by result. One with an unknown result is counted again when an operator resolves it";
         TRANSACTIONS_RUNNING = Gauge "bellwether_transactions_running" Count ["route"]
-            "Transactions that run in this process, including stuck ones";
+            "Distributed transactions that this process is running, including stuck ones";
         TRANSACTIONS_STUCK = Gauge "bellwether_transactions_stuck" Count ["route"]
-            "Running transactions that need an operator";
+            "Distributed transactions that are failing to finish and need an operator's attention";
         TRANSACTION_DURATION = Histogram "bellwether_transaction_duration_seconds" Seconds ["route"]
-            "Time from the start of a transaction to its result";
+            "Time from the start of a distributed transaction to its result";
         TRANSACTION_STEPS = Counter "bellwether_transaction_steps_total" Count ["route", "step", "request", "result"]
-            "Requests of steps, by result";
+            "The `do`, `confirm` and `undo` requests that transaction steps have sent, by result";
         TRANSACTIONS_RECOVERED = Counter "bellwether_transactions_recovered_total" Count []
-            "Transactions that were continued from the store, after a restart or for another proxy";
+            "Unfinished transactions that were resumed after a restart, or taken over from another proxy";
         TRANSACTIONS_EVICTED = Counter "bellwether_transactions_evicted_total" Count []
-            "Results that were deleted early because of max_size; their keys can be executed again";
+            "Stored results that were deleted early because of `transactions.max_size`. A request that reuses such an idempotency key runs again";
         STORE_WRITE = Histogram "bellwether_store_write_seconds" Seconds ["kind"]
-            "Time for one batch of statements to the store of transactions, including its commit";
+            "Time to write and commit one batch of changes to the transaction store";
         STORE_ERRORS = Counter "bellwether_store_errors_total" Count ["kind"]
-            "Failed batches and unreadable records of the store of transactions";
+            "Failed write batches and unreadable records in the transaction store";
     }
-    Shedding "Shedding" {
+    Shedding "Overload and load shedding" {
         SHED = Counter "bellwether_shed_total" Count ["scope": ShedScope, "priority": Priority, "reason": ShedReason]
-            "Requests refused because of too much load, by limit and priority";
+            "Requests rejected because of too much load. `scope` says whether the route, the cluster or the proxy process was at its limit";
         UPSTREAM_OVERLOADED = Gauge "bellwether_upstream_overloaded" Flag ["cluster"]
-            "1 while overload protection is engaged for the cluster. This and the next three series appear when it first engages";
+            "1 while overload protection is engaged for the cluster. The overload series of a cluster appear when it first engages";
         UPSTREAM_OVERLOAD_LIMIT = Gauge "bellwether_upstream_overload_limit" Count ["cluster"]
-            "Number of concurrent requests that overload protection allows; 0 while it is not engaged";
+            "Concurrent requests that overload protection allows to the cluster, or 0 while it is not engaged";
         UPSTREAM_OVERLOAD_CAPACITY = Gauge "bellwether_upstream_overload_capacity" Count ["cluster"]
-            "Successful responses per second while overload protection is engaged, which is the capacity of a service that is shedding";
+            "Successful responses per second while overload protection is engaged. While requests are being shed, this is the service's measured capacity";
         UPSTREAM_OVERLOAD_SHED = Counter "bellwether_upstream_overload_shed_total" Count ["cluster"]
-            "Requests that overload protection never sent, because it refused them or because they were given up in its queue";
+            "Requests that never reached the service because overload protection rejected them, or because they were abandoned in its queue";
         OVERLOAD_LEVEL = Gauge "bellwether_overload_level" Flag ["level": OverloadLevel]
-            "Overload level of the process; 1 for the current level";
+            "How short the proxy itself is of memory, file descriptors or CPU. The series of the current level is 1";
         CONCURRENCY_LIMIT = Gauge "bellwether_concurrency_limit" Count ["scope", "name"]
-            "Current adaptive limit of concurrent requests";
+            "The limit on concurrent requests that adaptive concurrency has currently chosen";
         CONCURRENCY_RTT_SHORT = Gauge "bellwether_concurrency_rtt_short_seconds" Seconds ["scope", "name"]
-            "Recent response time, as measured by an adaptive limit (0: not known yet)";
+            "Recent response time as measured by adaptive concurrency, or 0 if it is not known yet";
         CONCURRENCY_RTT_LONG = Gauge "bellwether_concurrency_rtt_long_seconds" Seconds ["scope", "name"]
-            "Usual response time, as measured by an adaptive limit (0: not known yet)";
+            "Baseline response time with which adaptive concurrency compares the recent one, or 0 if it is not known yet";
         CONCURRENCY_GRADIENT = Gauge "bellwether_concurrency_gradient_ratio" Ratio ["scope", "name"]
-            "Factor by which an adaptive limit was last changed";
+            "Factor by which adaptive concurrency last scaled its limit. Values below 1 mean that responses have slowed down";
         CONCURRENCY_WOULD_REJECT = Counter "bellwether_concurrency_would_reject_total" Count ["scope", "name"]
-            "Requests that an adaptive limit would have refused in mode observe";
+            "Requests that adaptive concurrency would have rejected if it were not in `observe` mode";
     }
-    Attempts "Attempts" {
+    Attempts "Upstream attempts" {
         UPSTREAM_ATTEMPTS = Counter "bellwether_upstream_attempts_total" Count ["cluster", "outcome": OutcomeLabel, "code"]
-            "Completed attempts, by status (none: no response) and outcome";
+            "Completed attempts to send a request to an endpoint, including retries. The code is `none` if no response arrived";
     }
     Connections "Connections" {
         CERTIFICATE_NOT_AFTER = Gauge "bellwether_certificate_not_after_timestamp_seconds" Seconds ["name"]
-            "Expiry time of a certificate in use (0: not issued yet)";
+            "Unix time at which a certificate in use expires, or 0 if it has not been issued yet";
     }
     Breakers "Circuit breakers" {
         BREAKER_STATE = Gauge "bellwether_breaker_state" Flag ["scope", "route", "cluster", "state"]
-            "State of a circuit breaker; 1 for the current one";
+            "State of a circuit breaker. The series of the current state is 1";
         BREAKER_TRANSITIONS = Counter "bellwether_breaker_transitions_total" Count ["scope", "route", "cluster", "to", "reason"]
-            "State changes of a circuit breaker, by reason";
+            "State changes of a circuit breaker, by new state and reason";
         BREAKER_FAILURE_RATIO = Gauge "bellwether_breaker_window_failure_ratio" Ratio ["scope", "route", "cluster"]
-            "Share of failures in the window of a circuit breaker";
+            "Fraction of the requests in a circuit breaker's measurement window that failed";
         BREAKER_SLOW_RATIO = Gauge "bellwether_breaker_window_slow_ratio" Ratio ["scope", "route", "cluster"]
-            "Share of slow requests in the window of a circuit breaker";
+            "Fraction of the requests in a circuit breaker's measurement window that were slow";
         BREAKER_REQUESTS = Gauge "bellwether_breaker_window_requests" Count ["scope", "route", "cluster"]
-            "Requests in the window of a circuit breaker";
+            "Requests in the measurement window from which a circuit breaker calculates its rates";
         BREAKER_OPEN_UNTIL = Gauge "bellwether_breaker_open_until_timestamp_seconds" Seconds ["scope", "route", "cluster"]
-            "When an open circuit breaker tries again (0: it is not open)";
+            "Unix time at which an open circuit breaker next lets a probe through, or 0 if it is not open";
         ENDPOINT_BREAKERS = Gauge "bellwether_endpoint_breakers" Count ["cluster", "state"]
-            "Circuit breakers of the cluster's endpoints, by state";
+            "Number of per-endpoint circuit breakers in the cluster, by state";
     }
     Endpoints "Endpoints and health" {
         ENDPOINTS = Gauge "bellwether_endpoints" Count ["cluster", "state": EndpointLabel]
-            "Endpoints, by state; each counts once, with the first state that applies";
+            "Number of endpoints in the cluster, by state. An endpoint to which several states apply is counted only once";
         ENDPOINT_UP = Gauge "bellwether_endpoint_up" Flag ["cluster", "endpoint"]
-            "Whether an endpoint may be picked";
+            "1 if the endpoint is in rotation, so that the load balancer may choose it";
         ENDPOINT_WEIGHT = Gauge "bellwether_endpoint_weight" Count ["cluster", "endpoint"]
-            "Weight of an endpoint in its cluster";
+            "Load-balancing weight of the endpoint, relative to the others in its cluster";
         ENDPOINT_LATENCY = Gauge "bellwether_endpoint_latency_ewma_seconds" Seconds ["cluster", "endpoint"]
-            "Expected response time of an endpoint, as used by the load balancer";
+            "Moving average of the endpoint's response time, as used by the load balancer";
         ENDPOINT_PHI = Gauge "bellwether_endpoint_phi" Count ["cluster", "endpoint"]
-            "Suspicion that a silent endpoint is down: at N it is wrong once in 10^N cases";
+            "How strongly missing heartbeats suggest that the endpoint is down. At a value of N, the estimated chance of a false alarm is 1 in 10^N";
         EJECTIONS = Counter "bellwether_ejections_total" Count ["cluster", "detector", "enforced", "unenforced_reason"]
-            "Endpoints found to do worse than the others, by detector, and whether they were ejected";
+            "Times that outlier detection found a failing endpoint. `enforced` says whether it was ejected, and `unenforced_reason` why not";
         EJECTIONS_ACTIVE = Gauge "bellwether_ejections_active" Count ["cluster"]
-            "Ejected endpoints";
+            "Endpoints that outlier detection is currently keeping out of rotation";
         HEALTH_CHECKS = Counter "bellwether_health_checks_total" Count ["cluster", "result": CheckResult]
-            "Health checks, by result";
+            "Active health checks of the cluster's endpoints, by result";
         HEALTH_TRANSITIONS = Counter "bellwether_health_transitions_total" Count ["cluster", "source": HealthSource, "to": HealthTo]
-            "Changes of the health of endpoints, by source and new state";
+            "Changes in the health of endpoints, by the mechanism that reported the change and by new state";
         HEARTBEATS = Counter "bellwether_heartbeats_total" Count ["cluster", "result": HeartbeatResult]
-            "Heartbeats received, by result (cluster none: no known endpoint)";
+            "Heartbeats that endpoints pushed to the proxy, by result. The cluster is `none` if the endpoint is unknown";
         UPSTREAM_PANIC = Gauge "bellwether_upstream_panic" Flag ["cluster"]
-            "Whether so few endpoints of a cluster are available that their health is ignored";
+            "1 if the cluster is in panic mode, in which so few endpoints are healthy that unhealthy ones are used too";
         DISCOVERY_UPDATES = Counter "bellwether_discovery_updates_total" Count ["cluster", "result": DiscoveryResult]
-            "Responses of a discovery source, by what they changed";
+            "Service discovery updates, by whether they changed the endpoints, were empty or failed";
         DISCOVERY_LAST_SUCCESS = Gauge "bellwether_discovery_last_success_timestamp_seconds" Seconds ["cluster"]
-            "Time of the last valid response of a discovery source (0: never)";
+            "Unix time of the last valid response from service discovery, or 0 if there has been none";
         DISCOVERY_STALE = Gauge "bellwether_discovery_stale" Flag ["cluster"]
-            "Whether the members of a cluster are older than their source allows";
+            "1 if service discovery has failed to refresh the cluster, which keeps using its last known endpoints";
     }
-    Leaders "Leaders" {
+    Leaders "Leaders and replicas" {
         LEADER_KNOWN = Gauge "bellwether_leader_known" Flag ["cluster"]
-            "Whether a cluster has a known leader that accepts writes";
+            "1 if the proxy knows a leader (primary) that accepts the cluster's writes";
         LEADER_INFO = Gauge "bellwether_leader_info" Flag ["cluster", "endpoint"]
-            "The endpoint that leads a cluster; always 1";
+            "Names the cluster's current leader in the `endpoint` label. The value is always 1";
         LEADER_EPOCH = Gauge "bellwether_leader_epoch" Count ["cluster"]
-            "Epoch of the current or last leader";
+            "Epoch of the current or most recent leader, a number that grows with every leader change";
         LEADER_CLAIMS = Gauge "bellwether_leader_claims" Count ["cluster"]
-            "Endpoints that claim to lead a cluster now";
+            "Endpoints that currently claim to be the leader. More than one can indicate split brain";
         LEADER_CONFIRMED = Gauge "bellwether_leader_confirmed_timestamp_seconds" Seconds ["cluster"]
-            "When a cluster was last known to have a leader (0: never)";
+            "Unix time at which the cluster was last known to have a leader, or 0 if it never had one";
         LEADER_WAITING = Gauge "bellwether_leader_waiting_requests" Count ["cluster"]
-            "Requests that are waiting for a leader";
+            "Requests that the proxy is holding until the cluster has a usable leader";
         OPERATIONS = Counter "bellwether_operations_total" Count ["route", "operation": OperationLabel, "role": ServedBy]
-            "Requests to clusters with a leader, by operation and role of the endpoint that responded";
+            "Requests to clusters with a leader, by whether they were reads or writes and by the role of the endpoint that responded";
         CONSISTENCY_READS = Counter "bellwether_consistency_reads_total" Count ["route", "policy": ConsistencyLabel, "result": ReadResult]
-            "Reads from clusters with a leader, by consistency level and whether it was kept";
+            "Reads from clusters with a leader, by consistency level. The results `stale_served` and `stale_rejected` mean that the level could not be met";
         REPLICA_STALENESS = Gauge "bellwether_replica_staleness_seconds" Seconds ["cluster", "endpoint"]
-            "Highest possible age of the data of a replica, if it is known";
+            "Upper bound on how far the replica's data lags behind the leader, if that is known";
     }
     Process "Process and configuration" {
         BUILD_INFO = Gauge "bellwether_build_info" Flag ["version", "revision", "rustc"]
-            "Version of the running program; always 1";
+            "Describes the running executable in its labels. The value is always 1";
         CONFIG_LAST_RELOAD_SUCCESSFUL = Gauge "bellwether_config_last_reload_successful" Flag []
-            "Whether the configuration that was read last is in force";
+            "1 if the most recently read configuration is in effect, and 0 if it was rejected";
         CONFIG_LAST_SUCCESS = Gauge "bellwether_config_last_success_timestamp_seconds" Seconds []
-            "Time at which the current configuration came into force (0: none yet)";
+            "Unix time at which the current configuration took effect, or 0 if none has yet";
         CONFIG_INFO = Gauge "bellwether_config_info" Flag ["hash", "generation"]
-            "The current configuration; always 1";
+            "Identifies the current configuration in its labels. The value is always 1";
         DRAIN_STATE = Gauge "bellwether_drain_state" Flag ["state": DrainState]
-            "State of the drain; 1 for the current state";
+            "Progress of a graceful shutdown. The series of the current state is 1, and `announced` means not ready but still accepting requests";
         PROBLEMS = Gauge "bellwether_problems" Count ["kind", "severity", "subject"]
-            "Open problems of `bellwether status`, by their cause and state; a series ends with its problem";
+            "Problems that `bellwether status` currently reports. A series disappears when its problem is resolved";
         SELF_HEALTH = Gauge "bellwether_self_health_score" Count []
-            "Health of the process itself, from 0 (good) to 7; from 4 on it ejects no endpoint";
+            "How starved of CPU or memory the proxy is, from 0 (healthy) to 7. From 4 upwards, the automatic rules eject no endpoints";
         FLOW_CONTROL = Gauge "bellwether_flow_control_bytes" Bytes []
-            "The part of `runtime.flow_control.budget` that windows of streams have taken";
+            "Amount of `runtime.flow_control.budget` that HTTP/2 and HTTP/3 stream windows are using";
         BUFFER_DISK = Gauge "bellwether_buffer_disk_bytes" Bytes []
-            "The part of `runtime.buffer.max_disk` that buffered bodies have taken";
+            "Amount of `runtime.buffer.max_disk` that buffered request and response bodies are using";
         RUNTIME_LAG = Histogram "bellwether_runtime_lag_seconds" Seconds ["worker"]
-            "How late the timers of a worker fire";
+            "Event loop delay of a worker thread, measured by how late its timers fire";
         METRICS_SERIES_DROPPED = Counter "bellwether_metrics_series_dropped_total" Count ["metric"]
-            "Times an endpoint above max_endpoints was folded into endpoint=\"other\"";
+            "Times that an endpoint was merged into the series `other` because of `telemetry.metrics.max_endpoints`";
         DIAGNOSTIC_LOG_DROPPED = Counter "bellwether_diagnostic_log_dropped_total" Count []
-            "Lines for standard error lost because they could not be written fast enough, or at all";
+            "Diagnostic log lines that were lost because standard error was too slow or not writable";
         SPANS = Counter "bellwether_spans_total" Count ["result": SpanResult]
-            "Spans of traced requests; all but the exported ones are lost";
+            "Tracing spans, by the result of their export. Any result other than `exported` means that the span was lost";
         INVARIANT_VIOLATIONS = Counter "bellwether_invariant_violations_total" Count ["site"]
-            "Internal errors that should be impossible: please report them";
+            "Internal errors that should never occur. Please report any increase as a bug";
     }
     System "Operating system" {
         PROCESS_CPU = Counter "process_cpu_seconds_total" Seconds []
-            "User and system CPU time";
+            "User and system CPU time that the proxy has used";
         PROCESS_RESIDENT = Gauge "process_resident_memory_bytes" Bytes []
-            "Resident memory";
+            "Resident memory (RSS) of the proxy";
         PROCESS_VIRTUAL = Gauge "process_virtual_memory_bytes" Bytes []
-            "Virtual memory";
+            "Virtual memory size of the proxy";
         PROCESS_OPEN_FDS = Gauge "process_open_fds" Count []
-            "Open file descriptors";
+            "File descriptors that the proxy has open";
         PROCESS_MAX_FDS = Gauge "process_max_fds" Count []
-            "Most file descriptors that may be open";
+            "The proxy's limit on open file descriptors";
         PROCESS_THREADS = Gauge "process_threads" Count []
-            "Threads";
+            "Operating system threads in the proxy process";
         PROCESS_START = Gauge "process_start_time_seconds" Seconds []
-            "When the process started, since 1970";
+            "Unix time at which the proxy process started";
     }
 
     // Blocks of cells, with the labels that name their owner. A row is a metric, its field and its output. The fields after
@@ -375,11 +375,11 @@ register! {
     /// Cells of a listener.
     struct ListenerBlock ["listener"] {
         open = Gauge "bellwether_downstream_connections" Count []
-            in Connections "Open connections from clients";
+            in Connections "Client connections that are currently open";
         accepted = Counter "bellwether_downstream_connections_total" Count []
             in Connections "Connections accepted from clients";
         rejected = Counter "bellwether_downstream_connections_rejected_total" Count ["reason": ConnectionRejection]
-            in Connections "Connections from clients refused before any request, by reason";
+            in Connections "Client connections that the proxy refused, or closed because of abuse or revoked access, by reason";
     } and {
         failed_handshakes: Mutex<BTreeMap<&'static str, u64>>,
     }
@@ -387,25 +387,25 @@ register! {
     /// Further cells of a listener with HTTP/3.
     struct QuicBlock ["listener"] {
         handshakes = Counter "bellwether_quic_handshakes_total" Count ["result": QuicHandshake]
-            in Connections "Attempts of clients to connect with QUIC, by result";
+            in Connections "QUIC (HTTP/3) connection attempts by clients, by result";
     }
 
     /// Further cells of a TCP listener.
     struct TcpBlock ["listener"] {
         ended = Counter "bellwether_tcp_connections_total" Count ["reason": TcpEnd]
-            in Connections "Completed connections of a TCP listener, by reason (none: both sides had finished)";
+            in Connections "Connections on a TCP listener that have ended, by reason. The reason is `none` if both sides closed normally";
         lifetime = Histogram<Lasting> "bellwether_tcp_connection_duration_seconds" Seconds []
-            in Connections "Duration of connections of a TCP listener";
+            in Connections "How long the connections on a TCP listener stayed open";
     }
 
     /// Cells of one caller on one port of a mesh's pod.
     struct CallerBlock ["peer", "port"] {
         caller_requests = Counter "bellwether_caller_requests_total" Count ["result": CallerResult]
-            in Callers "Completed inbound requests, without the kubelet's probes; peer is NAMESPACE/ACCOUNT, plain without a valid certificate, or other beyond 256 peers; port is 0 beyond 32 ports of a peer";
+            in Callers "Completed inbound requests in a mesh, excluding kubelet probes. `peer` is the caller's NAMESPACE/ACCOUNT, or `plain` if it has no valid certificate. Callers beyond 256 are counted as `other`, and a caller's ports beyond 32 as port 0";
         caller_connections = Counter "bellwether_caller_connections_total" Count ["result": CallerResult]
-            in Callers "Inbound connections that have ended or were refused";
+            in Callers "Inbound connections in a mesh that have ended or were refused, by caller and port";
         caller_open = Gauge "bellwether_caller_open_connections" Count []
-            in Callers "Inbound connections that are open";
+            in Callers "Inbound connections in a mesh that are currently open, by caller and port";
     } and {
         opened: Cell64,
     }
@@ -413,33 +413,33 @@ register! {
     /// Further cells of a listener for PostgreSQL.
     struct PostgresBlock ["listener"] {
         reads = Counter "bellwether_postgres_reads_total" Count ["result": PostgresRead]
-            in Connections "Reads of PostgreSQL, by result: replica, or the reason why the primary has answered";
+            in Connections "PostgreSQL read queries. The result is `replica` if a replica answered, and otherwise the reason why the read ran on the primary";
         failovers = Counter "bellwether_postgres_session_failovers_total" Count ["result": PostgresFailover]
-            in Connections "Sessions of PostgreSQL that have lost their primary, by result";
+            in Connections "PostgreSQL sessions that lost their primary, by whether they were kept open or had to be closed";
     }
 
     /// Further cells of such a listener with a pool.
     struct PostgresPoolBlock ["listener"] {
         wait = Histogram<Latency> "bellwether_postgres_pool_wait_seconds" Seconds ["result": PostgresLoan]
-            in Connections "Time that transactions waited for a connection to the primary, by the one they got";
+            in Connections "Time that transactions waited for a pooled connection to the primary. The session got its previous connection (`own`), another session's (`shared`), a new one (`opened`) or none (`timeout`)";
         waiting = Gauge "bellwether_postgres_pool_waiting_sessions" Count []
-            in Connections "Sessions of PostgreSQL that are waiting for a connection to the primary";
+            in Connections "PostgreSQL sessions that are waiting for a pooled connection to the primary";
         bound = Gauge "bellwether_postgres_pool_bound_sessions" Count ["reason": PostgresBond]
-            in Connections "Sessions of PostgreSQL that cannot share their connection, by reason";
+            in Connections "PostgreSQL sessions that are pinned to their server connection and cannot return it to the pool, by reason";
     }
 
     /// Cells that every request of a route writes.
     struct RouteBlock ["route"] {
         request_duration = Histogram<Latency> "bellwether_request_duration_seconds" Seconds []
-            in Requests "Time from the request head to the last byte of the response";
+            in Requests "Time from receiving the request headers to sending the last byte of the response";
         ttfb = Histogram<Latency> "bellwether_request_ttfb_seconds" Seconds []
-            in Requests "Time from the request head to the response head";
+            in Requests "Time to first byte, from receiving the request headers to sending the response headers";
         requests_in_flight = Gauge "bellwether_requests_in_flight" Count []
-            in Requests "Requests in flight";
+            in Requests "Client requests that are currently being handled";
         overhead = Histogram<Overhead> "bellwether_proxy_overhead_seconds" Seconds []
-            in Requests "Time a request spent in the proxy, less the time it waited for the upstream";
+            in Requests "Time that a request spent in the proxy, excluding the time that it waited for the service";
         request_attempts = Histogram<Attempts> "bellwether_request_attempts" Count []
-            in Requests "Attempts per request that was sent to an upstream";
+            in Requests "Number of attempts for each forwarded request, including the first";
     } and {
         requests: CodeCells,
         lost_requests: CodeCells,
@@ -448,17 +448,17 @@ register! {
     /// Cells that a route needs only when one of its policies has acted.
     struct PolicyBlock ["route"] {
         rejections = Counter "bellwether_request_rejections_total" Count ["reason": Reason]
-            in Requests "Requests that the proxy ended itself, by reason";
+            in Requests "Requests that the proxy rejected or ended itself, by reason";
         retries = Counter "bellwether_retries_total" Count ["trigger": RetryTrigger, "result": RetryResult]
-            in Retries "Retries, by their cause and result";
+            in Retries "Retries, by the failure that triggered them and by whether they succeeded";
         vetoes = Counter "bellwether_retries_vetoed_total" Count ["reason": RetryVeto]
-            in Retries "Failed attempts that were not retried, by reason";
+            in Retries "Failed attempts that were not retried, by the rule that prevented the retry";
         hedges = Counter "bellwether_hedges_total" Count ["result": HedgeResult]
-            in Retries "Hedged copies of slow requests, by result";
+            in Retries "Extra attempts to hedge slow requests. Their response was used (`won`) or not (`lost`), or they were not sent for lack of budget or of another endpoint (`vetoed`)";
         deadlines = Counter "bellwether_deadline_expired_total" Count ["stage": DeadlineStage]
-            in Retries "Requests whose deadline expired, by stage";
+            in Retries "Requests whose deadline expired, by whether that was on arrival, while waiting to retry, or during an attempt";
         fallbacks = Counter "bellwether_fallbacks_total" Count ["reason": FallbackCause]
-            in Fallbacks "Requests served by the fallback of their route, by reason";
+            in Fallbacks "Requests that were served by their route's fallback, by the failure that triggered it";
     } and {
         /// Requests with the outcome `failure` that the proxy ended, for the status.
         failed: by!(Reason),
@@ -473,7 +473,7 @@ register! {
     /// Cells of a circuit breaker.
     struct BreakerBlock ["scope", "route", "cluster"] {
         calls = Counter "bellwether_breaker_calls_total" Count ["result": BreakerCall]
-            in Breakers "Requests checked by a circuit breaker, by result";
+            in Breakers "Requests checked by a circuit breaker, by its decision. `would_reject` means that it let the request pass only because it is in `observe` mode";
     } and {
         changes: [Cell64; CHANGES.len()],
     }
@@ -481,33 +481,33 @@ register! {
     /// Cells of a rate limit.
     struct RateBlock ["route", "policy"] {
         limited = Counter "bellwether_rate_limited_total" Count ["enforced": Enforced]
-            in RateLimits "Requests above a rate limit, by what it counts, and whether they were refused for it";
+            in RateLimits "Requests that exceeded a rate limit. `policy` says what the limit counts by, and `enforced` is false if it is in `observe` mode";
         evicted = Counter "bellwether_rate_limit_evictions_total" Count []
-            in RateLimits "Keys of a rate limit that were still in use and were forgotten because of max_keys";
+            in RateLimits "Rate limit keys, such as client addresses, that were forgotten while still in use. Raise `max_keys` if this grows";
     }
 
     /// Cells that the attempts and connections of a cluster write.
     struct ClusterBlock ["cluster"] {
         attempt_duration = Histogram<Latency> "bellwether_upstream_attempt_duration_seconds" Seconds []
-            in Attempts "Time from the choice of the endpoint to the end of its response";
+            in Attempts "Duration of one attempt, from choosing the endpoint to the end of its response";
         failures = Counter "bellwether_upstream_failures_total" Count ["reason": UpstreamFailure]
-            in Attempts "Attempts that failed, by reason";
+            in Attempts "Failed attempts to send a request to an endpoint, by reason, including those that a retry hid from the client";
         attempts_in_flight = Gauge "bellwether_upstream_in_flight" Count []
-            in Attempts "Attempts in flight";
+            in Attempts "Attempts that are currently in progress at the cluster's endpoints";
         queued = Gauge "bellwether_upstream_queue_length" Count []
-            in Attempts "Requests that are waiting because of a limit of the cluster";
+            in Attempts "Requests that are queued in the proxy because the cluster is at one of its limits";
         queue_wait = Histogram<Latency> "bellwether_upstream_queue_wait_seconds" Seconds []
-            in Attempts "Waiting time of requests that had to wait because of a limit, whether they were served or not";
+            in Attempts "Time that queued requests waited because of a cluster's limits, whether or not they were served in the end";
         bytes = Counter "bellwether_upstream_bytes_total" Bytes ["direction": Direction]
-            in Attempts "Bytes exchanged with upstreams, before TLS";
+            in Attempts "Bytes sent to and received from endpoints, excluding TLS overhead";
         connections = Gauge "bellwether_upstream_connections" Count ["state": ConnectionState]
-            in Connections "Open connections to upstreams, by state";
+            in Connections "Open connections to the cluster's endpoints, by state";
         connects = Counter "bellwether_upstream_connects_total" Count ["result": ConnectResult]
-            in Connections "Attempts to connect to upstreams, by result";
+            in Connections "Attempts to open a connection to an endpoint, by result";
         connect_duration = Histogram<Latency> "bellwether_upstream_connect_duration_seconds" Seconds []
-            in Connections "Time to connect to an upstream, including TLS and HTTP handshakes";
+            in Connections "Time to open a connection to an endpoint, including the TLS and HTTP handshakes";
         closed = Counter "bellwether_upstream_connection_closed_total" Count ["reason": CloseReason]
-            in Connections "Connections to upstreams closed, by reason";
+            in Connections "Connections to endpoints that were closed, by reason";
     } and {
         attempts: CodeCells,
         would_reject: Cell64,
@@ -525,27 +525,27 @@ register! {
     /// Cells that only a cluster with a leader needs.
     struct LeaderBlock ["cluster"] {
         replica_lag = Histogram<Latency> "bellwether_replica_lag_seconds" Seconds []
-            in Leaders "Distribution of that age over all replicas of a cluster: how old the data of eventual reads is";
+            in Leaders "Distribution of the upper bound on replication lag across the cluster's replicas, which shows how stale an `eventual` read can be";
         leader_changes = Counter "bellwether_leader_changes_total" Count ["reason": LeaderChange]
-            in Leaders "Changes of the leader of a cluster, by reason";
+            in Leaders "Leader changes that the proxy has seen, by reason. `discovered` means that no leader was known before";
         leader_gap = Histogram<Latency> "bellwether_leader_gap_seconds" Seconds []
-            in Leaders "Time without writes between two leaders of a cluster";
+            in Leaders "Time during a leader change in which the cluster could accept no writes";
         elections = Counter "bellwether_elections_total" Count ["result": ElectionResult]
-            in Leaders "Attempts to write the lease of an elected leader, by result";
+            in Leaders "Attempts by this proxy to acquire or renew the leader's lease under `leader.elect`, by result";
         leader_probes = Counter "bellwether_leader_probe_total" Count ["result": LeaderProbe]
-            in Leaders "Requests to endpoints for their role, by result";
+            in Leaders "Probes that asked an endpoint for its role or a registry for the leader, by result";
         leader_wait = Histogram<Latency> "bellwether_leader_wait_seconds" Seconds ["result": LeaderWait]
-            in Leaders "Time that requests waited for a leader, by result";
+            in Leaders "Time that requests were held while waiting for a leader, by how the wait ended";
         session_tokens = Counter "bellwether_session_tokens_total" Count ["result": SessionToken]
-            in Leaders "Session tokens sent to clients and received from them, by result";
+            in Leaders "Session tokens for read consistency that were issued or received. `foreign` means an unknown signing key, and `lost` that data which the client had seen is gone";
     }
 
     /// Cells of an endpoint.
     struct EndpointBlock ["cluster", "endpoint"] {
         attempts = Counter "bellwether_endpoint_attempts_total" Count ["outcome": OutcomeLabel]
-            in Endpoints "Completed attempts at an endpoint, by outcome";
+            in Endpoints "Completed attempts to send a request to this endpoint, by outcome";
         in_flight = Gauge "bellwether_endpoint_in_flight" Count []
-            in Endpoints "Attempts in flight at an endpoint";
+            in Endpoints "Attempts that are currently in progress at this endpoint";
     } and {
         /// Durations of HTTP attempts, for the status. Not exported, because of the number of series.
         duration: Histogram<Latency>,
@@ -554,11 +554,11 @@ register! {
     /// Cells of the process.
     struct ProcessBlock [] {
         tls = Counter "bellwether_tls_handshakes_total" Count ["side": Side, "result": TlsResult]
-            in Connections "TLS handshakes, by result";
+            in Connections "TLS handshakes with clients (`downstream`) and endpoints (`upstream`). `full` and `resumed` are the successful results";
         reloads = Counter "bellwether_config_reloads_total" Count ["result": ReloadResult, "trigger": ReloadTrigger]
-            in Process "Configurations read, by result and trigger";
+            in Process "Attempts to load the configuration, including the one at startup, by result and trigger";
         access_log_dropped = Counter "bellwether_access_log_dropped_total" Count []
-            in Process "Access log lines lost because they could not be written fast enough, or at all";
+            in Process "Access log lines that were lost because the output was too slow or not writable";
     } and {
         lag: Histogram<Overhead>,
         heartbeats: by!(HeartbeatResult),
@@ -622,7 +622,7 @@ pub fn document() -> String {
             );
         }
     }
-    text.push_str("\n## Words\n\n| metric | label | words |\n|---|---|---|\n");
+    text.push_str("\n## Label values\n\n| metric | label | possible values |\n|---|---|---|\n");
     let typed = all().flat_map(|metric| {
         let lists = (metric.words)().into_iter();
         lists.map(move |(label, words)| (metric, label, words))
