@@ -153,7 +153,7 @@ object! {
         hold: Sp<Option<Hold>> = "10s";
         /// Protects the leader by limiting the percentage of replica reads that may fall back to it. Further reads wait for a replica, and then get 503 `behind`.
         max_fallback_reads: Sp<Option<Percent>> = "off";
-        /// Whether requests that are still running on the former leader after a leader change may finish, or are aborted at once.
+        /// Whether writes that are still running on the former leader after a leader change may finish, or are aborted at once.
         old_leader_requests: Sp<OldLeaderRequests> = "finish";
         /// The header in which writes carry the current epoch, so that the service can reject those that were meant for a former leader (fencing).
         epoch_header: Sp<Option<HeaderName>> = "x-bellwether-epoch";
