@@ -287,6 +287,7 @@ impl Translator {
                 &mut self.sidecar_files,
                 &self.identity,
                 &self.defaults,
+                &self.services,
                 objects,
                 &mut translation,
             );

@@ -11,6 +11,7 @@ from drills_manifests import manifests
 from drills_nodes import cni, node_restart, own_dns, probe_source, spread
 from drills_operations import api_requests, api_server_away, chart_values, controllers_away, issuer, new_root, upgrade
 from drills_pods import admission, goal, identity, lifecycle, unprotected
+from drills_procedures import leaving, server_limit
 from drills_routes import bad_file, bad_policy, canary, file_routes, gateway, peers, refused_routes, service_policy
 from drills_stores import nats, redis_cluster, sentinel
 from drills_switchover import shared_epoch, switchover
@@ -26,6 +27,8 @@ LONG = [
     file_routes,
     service_policy,
     refused_routes,
+    server_limit,
+    leaving,
     api_requests,
     manifests,
     nats,

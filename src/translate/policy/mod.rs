@@ -8,6 +8,7 @@ pub(crate) mod access;
 pub(crate) mod allow;
 mod crd;
 pub(crate) mod leader;
+mod limits;
 mod permitted;
 mod references;
 mod review;

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::{Purpose, applies, means_services, resolve, status};
+use super::{Purpose, applies, limits, means_services, resolve, status};
 use crate::api::Reference;
 use crate::backend::Scope;
 use crate::kind::{Key, Kind, Name};
@@ -100,8 +100,11 @@ impl PolicyReview {
     /// What its author should know, with what its status would say among these objects.
     #[must_use]
     pub fn warnings(&self, surroundings: Option<Objects>) -> Vec<String> {
+        let per_caller = limits::warning(&self.policy, surroundings.as_ref());
         let in_status = surroundings.map(|objects| self.messages(objects));
-        [in_status.unwrap_or_default(), self.warnings.clone()].concat()
+        let mut warnings = [in_status.unwrap_or_default(), self.warnings.clone()].concat();
+        warnings.extend(per_caller);
+        warnings
     }
 
     fn messages(&self, mut objects: Objects) -> Vec<String> {

@@ -99,6 +99,26 @@ fn a_pod_that_comes_again_keeps_the_changes_of_others() {
 }
 
 #[test]
+fn the_sidecar_moves_ahead_of_init_containers_that_later_webhooks_add() {
+    let mut meshed = inject(&pod("", "initContainers: [{ name: migrate }]", "")).expect("a patch");
+    let containers = meshed["spec"]["initContainers"].as_array_mut().expect("a list");
+    containers.insert(1, yaml("name: agent"));
+    containers.insert(0, yaml("name: secrets"));
+    let warnings = check_pod(&meshed, &Value::Null, true).expect("only warnings");
+    assert!(
+        warnings.len() == 2 && warnings[0].contains("secrets"),
+        "{warnings:?}"
+    );
+
+    let again = inject(&meshed).expect("a patch");
+    assert_eq!(
+        names(&again["spec"]["initContainers"]),
+        ["bellwether-capture", "bellwether", "secrets", "agent", "migrate"]
+    );
+    assert_eq!(check_pod(&again, &Value::Null, true), Ok(Vec::new()));
+}
+
+#[test]
 fn with_cni_the_plugin_and_an_unprivileged_container_get_the_same_rules() {
     let mut injector =
         Injector::new(PodSettings::default(), &json!({}), Identity::default()).expect("an injector");

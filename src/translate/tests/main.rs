@@ -11,6 +11,7 @@ mod cases;
 mod http3;
 mod ingress;
 mod injection;
+mod leaving;
 mod meshed_gateways;
 mod precedence;
 mod properties;

@@ -174,3 +174,35 @@ fn what_check_warns_of_or_other_objects_cause_is_a_warning() {
         assert_eq!(warnings(target, spec), [""; 0], "{target}");
     }
 }
+
+#[test]
+fn a_limit_that_each_caller_counts_separately_gets_a_warning() {
+    let rate = "route: { rate_limit: { rate: 5/m } }";
+    for (target, spec, key) in [
+        ("Service/later", rate, Some("route.rate_limit")),
+        (
+            "Namespace/default",
+            "route: { max_in_flight: 5 }",
+            Some("route.max_in_flight"),
+        ),
+        ("HTTPRoute/canary", rate, Some("route.rate_limit")),
+        (
+            "Service/orders",
+            "cluster: { limits: { max_in_flight: 5 } }",
+            Some("cluster.limits.max_in_flight"),
+        ),
+        ("HTTPRoute/public", rate, None),
+        ("Service/orders", "route: { rate_limit: off }", None),
+        (
+            "Service/orders",
+            "cluster: { limits: { queue_timeout: 1s } }",
+            None,
+        ),
+    ] {
+        let warnings = warnings(target, spec);
+        let named = warnings
+            .iter()
+            .find_map(|text| text.strip_prefix("each calling pod applies `")?.split('`').next());
+        assert_eq!(named, key, "{target} {spec}: {warnings:?}");
+    }
+}

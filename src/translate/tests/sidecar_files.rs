@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::support;
 
 const WHOLE_FILE: &str = include_str!("../../../deploy/kubernetes/mesh/bellwether.yaml");
-const RULE: &str = include_str!("../../../deploy/kubernetes/shop/refunds.yaml");
+pub(crate) const RULE: &str = include_str!("../../../deploy/kubernetes/shop/refunds.yaml");
 
 pub(crate) fn translator() -> Translator {
     let mut translator = Translator::new(support::settings());

@@ -43,8 +43,11 @@ webhooks:
     failurePolicy: Ignore
     rules: [{ apiGroups: [""], apiVersions: [v1], resources: [namespaces], operations: [CREATE, UPDATE] }]
     matchConditions:
+      # The old object counts too, so that removing the label can be answered with a warning.
       - name: about-the-mesh
-        expression: "[object.metadata.?labels, object.metadata.?annotations].exists(all, all.orValue({}).exists(key, key.startsWith('bellwether/')))"
+        expression: >-
+          [object, oldObject].exists(each, each != null
+            && [each.metadata.?labels, each.metadata.?annotations].exists(all, all.orValue({}).exists(key, key.startsWith('bellwether/'))))
   - {{ include "webhook" (list $ "missing-sidecar" "check") }}
     failurePolicy: Fail
     rules: {{ $newPods }}
@@ -85,8 +88,9 @@ webhooks:
       {{- if not $isLabelled }}
       - name: labelled
         expression: >-
-          [object, oldObject, object.spec.?template.orValue(null), object.spec.?jobTemplate.spec.template.orValue(null)]
-            .exists(each, each != null && each.?metadata.labels['bellwether/mesh'].orValue('false') != 'false')
+          [object, oldObject].exists(version, version != null
+            && [version, version.spec.?template.orValue(null), version.spec.?jobTemplate.spec.template.orValue(null)]
+              .exists(each, each != null && each.?metadata.labels['bellwether/mesh'].orValue('false') != 'false'))
       {{- end }}
   {{- end }}
 {{- end }}

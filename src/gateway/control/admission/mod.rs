@@ -214,9 +214,12 @@ impl Admission {
         let object = json!(request.object);
         let old = json!(request.old_object);
         let warnings = match request.kind.kind.as_str() {
-            "Namespace" => self
-                .injector
-                .check_namespace(&object, &old, self.client.default_namespace())?,
+            "Namespace" => {
+                let controller = self.client.default_namespace();
+                let mut warnings = self.injector.check_namespace(&object, &old, controller)?;
+                warnings.extend(mesh::check_namespace_leaving(&object, &old, files));
+                warnings
+            }
             "Pod" => mesh::check_pod(&object, &old, is_labelled)?,
             "ConfigMap" if is_labelled || files.is_meshed(namespace) => {
                 let _place = self.compilations.acquire().await;
@@ -225,7 +228,11 @@ impl Admission {
             }
             "ConfigMap" => Vec::new(),
             "BellwetherPolicy" => self.check_policy(&object, &request.user_info).await?,
-            _ => mesh::check_workload(&object, &old, is_labelled)?,
+            _ => {
+                let mut warnings = mesh::check_workload(&object, &old, is_labelled)?;
+                warnings.extend(mesh::check_workload_leaving(&object, &old, is_labelled, files));
+                warnings
+            }
         };
         let mut response = AdmissionResponse::from(request);
         response.warnings = Some(warnings);

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use crate::check::with_help;
 use crate::mesh::inject::{INBOUND_PORT, OUTBOUND_PORT};
 use crate::objects::{Object, Spec};
+use crate::policy::allow;
 use crate::translation::{File, ROOT_FILE};
 use crate::workload::METRICS_PORT;
 use crate::yaml::{Keys, entry, keys, to_flow};
@@ -33,6 +34,8 @@ pub struct Additions {
     pub(super) mesh: Value,
     /// True if that block has a written `mode`.
     pub(super) has_mode: bool,
+    /// True if some `allow` admits callers by their identity.
+    pub(super) has_peers: bool,
     /// A block, before the defaults of the mesh.
     pub(super) telemetry: Value,
     /// The rest of the root file.
@@ -86,6 +89,7 @@ impl Additions {
         Self {
             mesh: all.shift_remove("mesh").unwrap_or_default(),
             has_mode: false,
+            has_peers: all.values().any(allows_peers),
             telemetry: all.shift_remove("telemetry").unwrap_or_default(),
             routes: File::new(&entry("routes", &all.shift_remove("routes").unwrap_or_default())),
             settings: all.iter().map(|(key, value)| entry(key, value)).collect(),
@@ -246,6 +250,17 @@ fn completed(written: Keys) -> Value {
         );
     }
     all
+}
+
+fn allows_peers(value: &Value) -> bool {
+    let has_peers = |entry: &Value| entry.get("peers").is_some();
+    match value {
+        Value::Object(block) => {
+            allow::list(&value["allow"]).iter().any(has_peers) || block.values().any(allows_peers)
+        }
+        Value::Array(items) => items.iter().any(allows_peers),
+        _ => false,
+    }
 }
 
 /// Adds the keys of `usual` that are not written.

@@ -15,7 +15,7 @@ use serde_json::json;
 pub use self::additions::Additions;
 pub use self::defaults::Defaults;
 use super::annotations::{self, LABEL, MODE, PLAIN_TEXT};
-use super::{Files, Identity, Pod};
+use super::{Files, Identity, Pod, Services};
 use crate::api::Labels;
 use crate::kind::{Kind, Name};
 use crate::objects::{Object, Objects};
@@ -40,6 +40,7 @@ struct Namespace {
     is_labelled: bool,
     /// It has the label, or a pod with a sidecar. Elsewhere the ConfigMap may be that of another proxy.
     is_meshed: bool,
+    has_access_policy: bool,
     config_map: Option<Arc<ConfigMap>>,
 }
 
@@ -81,6 +82,7 @@ impl SidecarFiles {
         known: &mut Arc<Self>,
         identity: &Identity,
         defaults: &Defaults,
+        services: &Services,
         objects: &Objects,
         translation: &mut Translation,
     ) {
@@ -97,6 +99,7 @@ impl SidecarFiles {
                 annotations: object.annotations.clone(),
                 is_labelled,
                 is_meshed: is_labelled || objects.has_sidecars(name),
+                has_access_policy: services.restricts_callers(name),
                 config_map: objects.get(&key).map(|found| ConfigMap::read(found, before)),
             };
             // The webhook has refused these, unless they are older or it was away.
@@ -164,27 +167,47 @@ impl SidecarFiles {
             .map(String::as_str)
     }
 
+    fn additions(&self, name: &str) -> Result<&Additions, String> {
+        let namespace = self.namespaces.get(name);
+        let namespace =
+            namespace.ok_or_else(|| format!("the controller has not read the namespace {name} yet"))?;
+        match &namespace.config_map {
+            Some(config_map) => Ok(config_map.usable.as_deref()?),
+            None => Ok(Additions::none()),
+        }
+    }
+
+    /// The mode comes from the annotation, then from the namespace's ConfigMap, and then from the default of the mesh.
+    pub(super) fn is_strict(&self, namespace: &str, annotation: Option<&str>) -> bool {
+        match (annotation, self.additions(namespace)) {
+            (Some(mode), _) => mode != "permissive",
+            (None, Ok(additions)) if additions.has_mode => additions.mesh["mode"] != "permissive",
+            (None, _) => self.defaults.is_strict,
+        }
+    }
+
+    /// True if a policy or a route in the ConfigMap admits callers by their identity.
+    pub(super) fn has_peer_rules(&self, namespace: &str) -> bool {
+        let found = self.namespaces.get(namespace);
+        found.is_some_and(|namespace| namespace.has_access_policy)
+            || self
+                .additions(namespace)
+                .is_ok_and(|additions| additions.has_peers)
+    }
+
     /// The root file of a pod, and the operator's routes.
     ///
     /// # Errors
     /// Its rules are not known. A pod that has files must keep them, and a new one must wait.
     pub fn of(&self, pod: &Pod) -> Result<Files, String> {
         let name = pod.namespace();
-        let namespace = self.namespaces.get(name);
-        let namespace =
-            namespace.ok_or_else(|| format!("the controller has not read the namespace {name} yet"))?;
-        let additions = match &namespace.config_map {
-            Some(config_map) => config_map.usable.as_deref()?,
-            None => Additions::none(),
-        };
+        let additions = self.additions(name)?;
 
         let annotation = |key| pod.annotation(key).or_else(|| self.annotation(name, key));
         let mut mesh = additions.mesh.clone();
         mesh["namespace"] = name.into();
-        let usual = (self.defaults.is_strict && !additions.has_mode).then_some("strict");
-        if let Some(mode) = annotation(MODE).or(usual) {
-            mesh["mode"] = if mode == "permissive" { mode } else { "strict" }.into();
-        }
+        let is_strict = self.is_strict(name, annotation(MODE));
+        mesh["mode"] = if is_strict { "strict" } else { "permissive" }.into();
         if let Some(names) = annotation(PLAIN_TEXT) {
             mesh["plain_text"] = annotations::list(names)
                 .filter(|name| is_plain_text_pattern(name))

@@ -126,8 +126,24 @@ pub fn check_pod(pod: &Value, old: &Value, is_labelled: bool) -> Result<Vec<Stri
         Membership::Member if !has_sidecar(pod) => Err(format!(
             "this pod should have a sidecar and has none; did another webhook remove it, or add the label {LABEL} too late?"
         )),
+        Membership::Member => Ok(early_containers(pod)),
         other => Ok(warnings(pod, &other)),
     }
+}
+
+/// The API server invokes a webhook at most twice, so one that runs after our second turn has the last word on the order.
+fn early_containers(pod: &Value) -> Vec<String> {
+    let all = items(&pod["spec"]["initContainers"]).iter();
+    all.map(|container| &container["name"])
+        .take_while(|name| *name != SIDECAR)
+        .filter(|name| *name != CAPTURE)
+        .map(|name| {
+            format!(
+                "another webhook has moved init container {name} ahead of the sidecar, so its connections will bypass the mesh \
+                 or be refused; configure that webhook not to put it first"
+            )
+        })
+        .collect()
 }
 
 /// Callers learn from the label and the excepted ports how to call a pod, so these must stay true.
@@ -160,9 +176,6 @@ fn new_annotations<'a>(object: &'a Value, old: &'a Value) -> impl Iterator<Item 
 /// # Errors
 /// Why it is refused.
 pub fn check_workload(workload: &Value, old: &Value, is_labelled: bool) -> Result<Vec<String>, String> {
-    fn template(workload: &Value) -> &Value {
-        &workload["spec"].get("jobTemplate").unwrap_or(workload)["spec"]["template"]
-    }
     if let Some((key, _)) = new_annotations(workload, old).next()
         && template(workload)["metadata"]["annotations"].get(key).is_none()
     {
@@ -181,6 +194,10 @@ pub fn check_workload(workload: &Value, old: &Value, is_labelled: bool) -> Resul
         ));
     }
     Ok(warnings(pod, &membership(pod, is_labelled)?))
+}
+
+pub(super) fn template(workload: &Value) -> &Value {
+    &workload["spec"].get("jobTemplate").unwrap_or(workload)["spec"]["template"]
 }
 
 fn warnings(pod: &Value, membership: &Membership) -> Vec<String> {

@@ -4,6 +4,7 @@
 //! the controller is brought up to date, and the changes of others to the two containers stay.
 
 pub(super) mod checks;
+pub(super) mod leaving;
 mod resources;
 
 use std::net::SocketAddr;
@@ -141,6 +142,7 @@ impl Injector {
             );
         }
         merge(&mut meshed["metadata"], &json!({ "labels": { LABEL: "true" } }));
+        start_sidecar_first(&mut meshed);
         containers_mut(&mut meshed).for_each(ask_sidecar_for_ports);
         describe_rules(&mut meshed);
         let env = self.environment(&meshed, namespace, facts)?;
@@ -208,6 +210,19 @@ impl Injector {
             { "name": "BELLWETHER_MESH_CONTROLLER", "value": controller },
             { "name": "BELLWETHER_MESH_AUTHORITY", "value": self.settings.controller_authority },
         ]))
+    }
+}
+
+/// A later webhook, such as an injector of secrets, may have put its init container first. With the CNI plugin, that container's
+/// connections would be redirected to a sidecar that has not started, and without the plugin they would bypass the mesh.
+fn start_sidecar_first(pod: &mut Value) {
+    if let Some(containers) = pod["spec"]["initContainers"].as_array_mut() {
+        // The sort is stable, so the other containers keep their order.
+        containers.sort_by_key(|container| match container["name"].as_str() {
+            Some(CAPTURE) => 0,
+            Some(SIDECAR) => 1,
+            _ => 2,
+        });
     }
 }
 

@@ -154,6 +154,11 @@ impl Services {
             .is_some_and(|share| share.withholds_all(pod))
     }
 
+    /// True if a policy restricts the callers of some pods in this namespace.
+    pub(super) fn restricts_callers(&self, namespace: &str) -> bool {
+        self.rules.contains_key(namespace) || self.of_namespaces.contains_key(namespace)
+    }
+
     /// The rules for the callers of this pod.
     #[must_use]
     pub fn rules_for(&self, pod: &Pod) -> Files {
