@@ -179,3 +179,72 @@ tests:
           - { labels: '{job="bad",alertname="BellwetherPoliciesNotInForce"}', value: 1 }
           - { labels: '{job="bad",alertname="BellwetherMeshStale"}', value: 1 }
           - { labels: '{job="bad",alertname="BellwetherPlainTextCallers"}', value: 1 }
+  - name: a proxy that crashes, but not a restart, a rollout, a scale-down or another program
+    interval: 1m
+    input_series:
+      - { series: 'up{job="edge",instance="crashed"}', values: 1 1 0+0x18 }
+      - { series: 'bellwether_build_info{job="edge",instance="crashed"}', values: 1 1 stale }
+      - { series: 'up{job="edge",instance="restarted"}', values: 1 1 0 0 1+0x16 }
+      - { series: 'bellwether_build_info{job="edge",instance="restarted"}', values: 1 1 stale _ 1+0x16 }
+      - { series: 'up{job="edge",instance="scaled-down"}', values: 1 1 0 stale }
+      - { series: 'bellwether_build_info{job="edge",instance="scaled-down"}', values: 1 1 stale }
+      - { series: 'up{job="edge",instance="other-program"}', values: 1 1 0+0x18 }
+      - { series: 'up{job="rollout",instance="reused-ip",pod="old"}', values: 1 1 0 stale }
+      - { series: 'bellwether_build_info{job="rollout",instance="reused-ip",pod="old"}', values: 1 1 stale }
+      - { series: 'up{job="rollout",instance="reused-ip",pod="slow-start"}', values: _x5 0+0x9 1+0x5 }
+      - { series: 'bellwether_build_info{job="rollout",instance="reused-ip",pod="slow-start"}', values: _x15 1+0x5 }
+      - { series: 'up{job="removed",instance="last"}', values: 1 1 stale }
+      - { series: 'bellwether_build_info{job="removed",instance="last"}', values: 1 1 stale }
+    promql_expr_test:
+      - expr: count by (alertname, severity, job, instance) (max_over_time(ALERTS{alertstate="firing"}[20m]))
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="BellwetherProxyDown",severity="page",job="edge",instance="crashed"}', value: 1 }
+          - { labels: '{alertname="BellwetherProxiesMissing",severity="ticket",job="removed"}', value: 1 }
+  - name: a proxy that stays down after its last metrics have left the range, beside one that returns
+    interval: 1m
+    input_series:
+      - { series: 'up{instance="down"}', values: 0+0x70 }
+      - { series: 'ALERTS{alertname="BellwetherProxyDown",instance="down"}', values: 1 stale }
+      - { series: 'up{instance="back"}', values: 0+0x9 1+0x60 }
+      - { series: 'ALERTS{alertname="BellwetherProxyDown",instance="back"}', values: 1 stale }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertstate="firing"})
+        eval_time: 70m
+        exp_samples:
+          - { labels: '{instance="down"}', value: 1 }
+  - name: short-lived certificates that are overdue, but not those that are renewed in time
+    interval: 1m
+    input_series:
+      - { series: 'bellwether_certificate_not_after_timestamp_seconds{name="listener web six-days.pem"}', values: 576000+0x55 }
+      - { series: 'bellwether_certificate_not_after_timestamp_seconds{name="cluster app day.pem"}', values: 86400+0x55 }
+      - { series: 'bellwether_certificate_not_after_timestamp_seconds{name="cluster app (health check) day.pem"}', values: 86400+0x55 }
+      - { series: 'bellwether_certificate_not_after_timestamp_seconds{name="cluster app (etcd) etcd.pem"}', values: 86400+0x55 }
+      - { series: 'bellwether_problems{kind="certificate_expires",severity="later",subject="overdue.pem"}', values: 1+0x55 }
+      - { series: 'bellwether_certificate_not_after_timestamp_seconds{name="identity",pod="stuck"}', values: 3600+0x55 }
+      - { series: 'bellwether_certificate_not_after_timestamp_seconds{name="identity",pod="hourly"}', values: 3600+0x29 5400+0x25 }
+      - { series: 'bellwether_certificate_not_after_timestamp_seconds{name="identity",pod="minutes"}', values: 300+60x55 }
+    promql_expr_test:
+      - expr: count by (name, pod) (max_over_time(ALERTS{alertstate="firing"}[55m]))
+        eval_time: 55m
+        exp_samples:
+          - { labels: '{name="overdue.pem"}', value: 1 }
+          - { labels: '{name="cluster app (etcd) etcd.pem"}', value: 1 }
+          - { labels: '{name="identity",pod="stuck"}', value: 1 }
+  - name: workloads that share a job are judged separately
+    interval: 1m
+    input_series:
+      - { series: 'bellwether_config_info{job="bellwether",workload="split",hash="1"}', values: 1+0x16 }
+      - { series: 'bellwether_config_info{job="bellwether",workload="split",hash="2"}', values: 1+0x16 }
+      - { series: 'bellwether_config_info{job="bellwether",workload="alone",hash="3"}', values: 1+0x16 }
+      - { series: 'bellwether_config_info{job="bellwether-sidecars",workload="web",hash="4"}', values: 1+0x16 }
+      - { series: 'bellwether_config_info{job="bellwether-sidecars",workload="web",hash="5"}', values: 1+0x16 }
+      - { series: 'bellwether_requests_total{workload="small",route="inbound",outcome="failure"}', values: 0+1x16 }
+      - { series: 'bellwether_requests_total{workload="large",route="inbound",outcome="success"}', values: 0+9000x16 }
+    promql_expr_test:
+      - expr: count by (alertname, workload) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="BellwetherConfigsDiffer",workload="split"}', value: 1 }
+          - { labels: '{alertname="BellwetherErrorBudgetBurns",workload="small"}', value: 1 }
+          - { labels: '{alertname="BellwetherErrorBudgetBurnsFast",workload="small"}', value: 1 }

@@ -1,35 +1,55 @@
 # Alerts for Prometheus: `rule_files: [bellwether-alerts.yaml]`. Only names of docs/metrics.md occur (a test compares).
 # `page` wakes somebody, `ticket` can wait for the morning. Thresholds are starting points.
+# The labels `namespace`, `workload` and `pod` come from the Kubernetes scrape configuration in docs/monitoring.md, and are optional.
 groups:
   - name: bellwether
     rules:
+      # A rollout or scale-down removes the target, so its `up` series ends instead of staying at 0. A target counts as a proxy once it
+      # has served our metrics, whatever its job is called. The alert's own series keeps it firing after that first day.
+      - alert: BellwetherProxyDown
+        expr: |
+          up == 0 and on (job, pod, instance)
+            (last_over_time(bellwether_build_info[1d]) or last_over_time(ALERTS{alertname="BellwetherProxyDown"}[1h]))
+        for: 3m
+        labels: { severity: page }
+        annotations:
+          summary: "Prometheus cannot reach the proxy {{ or $labels.pod $labels.instance }}"
+          description: Check its process, its machine and the network. If you retired the proxy, remove it from the scrape targets.
+      # Prometheus cannot tell a broken scrape configuration from a deliberate removal of all proxies, so this does not page.
+      - alert: BellwetherProxiesMissing
+        expr: group by (job) (last_over_time(bellwether_build_info[1d])) unless group by (job) (up)
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The job {{ $labels.job }} no longer has any proxy to scrape"
+          description: Check the deployment and the scrape configuration. If you removed the proxies on purpose, this ends after a day.
       # The objective here is 99.9 % of requests without failure in 30 days. A short and a long window together: the
       # long one says that it matters, the short one that it is still going on.
       - alert: BellwetherErrorBudgetBurnsFast
         expr: |
-          sum by (job, route) (rate(bellwether_requests_total{outcome="failure"}[5m]))
-            / sum by (job, route) (rate(bellwether_requests_total[5m])) > 14.4 * 0.001
+          sum by (job, namespace, workload, route) (rate(bellwether_requests_total{outcome="failure"}[5m]))
+            / sum by (job, namespace, workload, route) (rate(bellwether_requests_total[5m])) > 14.4 * 0.001
           and
-          sum by (job, route) (rate(bellwether_requests_total{outcome="failure"}[1h]))
-            / sum by (job, route) (rate(bellwether_requests_total[1h])) > 14.4 * 0.001
+          sum by (job, namespace, workload, route) (rate(bellwether_requests_total{outcome="failure"}[1h]))
+            / sum by (job, namespace, workload, route) (rate(bellwether_requests_total[1h])) > 14.4 * 0.001
         labels: { severity: page }
         annotations:
           summary: "Route {{ $labels.route }} fails {{ $value | humanizePercentage }} of its requests"
           description: At this rate the error budget of a month is gone in two days. Look at the reasons in the access log and at bellwether_upstream_failures_total.
       - alert: BellwetherErrorBudgetBurns
         expr: |
-          sum by (job, route) (rate(bellwether_requests_total{outcome="failure"}[30m]))
-            / sum by (job, route) (rate(bellwether_requests_total[30m])) > 6 * 0.001
+          sum by (job, namespace, workload, route) (rate(bellwether_requests_total{outcome="failure"}[30m]))
+            / sum by (job, namespace, workload, route) (rate(bellwether_requests_total[30m])) > 6 * 0.001
           and
-          sum by (job, route) (rate(bellwether_requests_total{outcome="failure"}[6h]))
-            / sum by (job, route) (rate(bellwether_requests_total[6h])) > 6 * 0.001
+          sum by (job, namespace, workload, route) (rate(bellwether_requests_total{outcome="failure"}[6h]))
+            / sum by (job, namespace, workload, route) (rate(bellwether_requests_total[6h])) > 6 * 0.001
         labels: { severity: ticket }
         annotations:
           summary: "Route {{ $labels.route }} fails {{ $value | humanizePercentage }} of its requests"
           description: At this rate the error budget of a month is gone in five days.
       # What `bellwether status` says, but for maintenance. The kind of a problem changes during an incident, so it is no label here.
       - alert: BellwetherUsersAffected
-        expr: max by (job, instance, subject) (bellwether_problems{severity=~"refusing|waiting",kind!="forced_open"}) > 0
+        expr: max by (job, namespace, workload, pod, instance, subject) (bellwether_problems{severity=~"refusing|waiting",kind!="forced_open"}) > 0
         for: 2m
         labels: { severity: page }
         annotations:
@@ -38,11 +58,11 @@ groups:
       # A 404 is no failure, so no other rule sees a server that has lost its application. Routes on which it is usual are left out.
       - alert: BellwetherNotFoundShare
         expr: |
-          sum by (job, route) (rate(bellwether_requests_total{code="404",route!="none"}[5m]))
-            / (sum by (job, route) (rate(bellwether_requests_total[5m])) > 1) > 0.1
+          sum by (job, namespace, workload, route) (rate(bellwether_requests_total{code="404",route!="none"}[5m]))
+            / (sum by (job, namespace, workload, route) (rate(bellwether_requests_total[5m])) > 1) > 0.1
           unless
-          sum by (job, route) (rate(bellwether_requests_total{code="404"}[1h] offset 1d))
-            / sum by (job, route) (rate(bellwether_requests_total[1h] offset 1d)) > 0.05
+          sum by (job, namespace, workload, route) (rate(bellwether_requests_total{code="404"}[1h] offset 1d))
+            / sum by (job, namespace, workload, route) (rate(bellwether_requests_total[1h] offset 1d)) > 0.05
         for: 10m
         labels: { severity: ticket }
         annotations:
@@ -50,8 +70,8 @@ groups:
           description: If the access log shows them at one endpoint, its deployment may have failed.
       - alert: BellwetherUnimplementedShare
         expr: |
-          sum by (job, route) (rate(bellwether_grpc_errors_total{grpc_status="12",route!="none"}[5m]))
-            / (sum by (job, route) (rate(bellwether_requests_total[5m])) > 1) > 0.1
+          sum by (job, namespace, workload, route) (rate(bellwether_grpc_errors_total{grpc_status="12",route!="none"}[5m]))
+            / (sum by (job, namespace, workload, route) (rate(bellwether_requests_total[5m])) > 1) > 0.1
         for: 10m
         labels: { severity: ticket }
         annotations:
@@ -60,14 +80,15 @@ groups:
       # The second half is for an empty cluster, and for the last endpoint, which stays available although it cannot be reached.
       - alert: BellwetherNoEndpoint
         expr: |
-          sum by (job, instance, cluster) (bellwether_endpoints{state=~"available|degraded"}) == 0
-          and sum by (job, instance, cluster) (bellwether_endpoints) > 0
-          unless sum by (job, instance, cluster) (rate(bellwether_upstream_attempts_total{outcome="success"}[2m])) > 0
+          sum by (job, namespace, workload, pod, instance, cluster) (bellwether_endpoints{state=~"available|degraded"}) == 0
+          and sum by (job, namespace, workload, pod, instance, cluster) (bellwether_endpoints) > 0
+          unless
+          sum by (job, namespace, workload, pod, instance, cluster) (rate(bellwether_upstream_attempts_total{outcome="success"}[2m])) > 0
           or
-          sum by (job, instance, cluster) (bellwether_endpoints)
+          sum by (job, namespace, workload, pod, instance, cluster) (bellwether_endpoints)
           and on (job, instance, cluster) label_replace(
             bellwether_problems{severity="refusing",kind=~"no_endpoint|down|tls_failed|breaker_open"}, "cluster", "$1", "subject", "(.+)")
-          unless sum by (job, instance, cluster) (rate(bellwether_upstream_attempts_total{code!="none"}[2m])) > 0
+          unless sum by (job, namespace, workload, pod, instance, cluster) (rate(bellwether_upstream_attempts_total{code!="none"}[2m])) > 0
         for: 1m
         labels: { severity: page }
         annotations:
@@ -75,8 +96,8 @@ groups:
           description: It is empty, or every endpoint is unreachable, draining or failing its checks, as seen from {{ $labels.instance }}.
       - alert: BellwetherEndpointsFailing
         expr: |
-          sum by (job, instance, cluster) (bellwether_endpoints{state="check_failed"})
-            / sum by (job, instance, cluster) (bellwether_endpoints) > 0.3
+          sum by (job, namespace, workload, pod, instance, cluster) (bellwether_endpoints{state="check_failed"})
+            / sum by (job, namespace, workload, pod, instance, cluster) (bellwether_endpoints) > 0.3
         for: 5m
         labels: { severity: ticket }
         annotations:
@@ -117,7 +138,7 @@ groups:
           summary: "{{ $value }} endpoints of cluster {{ $labels.cluster }} claim to lead"
           description: Writes go to the one of the highest epoch, or to nobody. Whoever writes past the proxy may lose what it writes.
       - alert: BellwetherLeaderFlaps
-        expr: sum by (job, instance, cluster) (increase(bellwether_leader_changes_total[15m])) > 4
+        expr: sum by (job, namespace, workload, pod, instance, cluster) (increase(bellwether_leader_changes_total[15m])) > 4
         labels: { severity: ticket }
         annotations:
           summary: "Cluster {{ $labels.cluster }} changed its leader {{ $value | humanize }} times in 15 minutes"
@@ -147,8 +168,8 @@ groups:
           description: Reads with a bound go elsewhere. It is behind, or the leader does not answer.
       - alert: BellwetherReplicasUnused
         expr: |
-          sum by (job, route) (rate(bellwether_consistency_reads_total{policy!~"leader|strong",result="leader"}[10m]))
-            / sum by (job, route) (rate(bellwether_consistency_reads_total{policy!~"leader|strong"}[10m])) > 0.9
+          sum by (job, namespace, workload, route) (rate(bellwether_consistency_reads_total{policy!~"leader|strong",result="leader"}[10m]))
+            / sum by (job, namespace, workload, route) (rate(bellwether_consistency_reads_total{policy!~"leader|strong"}[10m])) > 0.9
         for: 30m
         labels: { severity: ticket }
         annotations:
@@ -156,8 +177,8 @@ groups:
           description: Replicas could answer them, and are gone or too far behind for what the route promises.
       - alert: BellwetherRetryShare
         expr: |
-          sum by (job, route) (rate(bellwether_retries_total[5m]))
-            / sum by (job, route) (rate(bellwether_requests_total[5m])) > 0.1
+          sum by (job, namespace, workload, route) (rate(bellwether_retries_total[5m]))
+            / sum by (job, namespace, workload, route) (rate(bellwether_requests_total[5m])) > 0.1
         for: 10m
         labels: { severity: ticket }
         annotations:
@@ -165,7 +186,7 @@ groups:
           description: Clients do not notice yet, upstreams do. bellwether_upstream_failures_total says what fails.
       - alert: BellwetherConnectionsRefused
         expr: |
-          sum by (job, instance, listener, reason)
+          sum by (job, namespace, workload, pod, instance, listener, reason)
             (rate(bellwether_downstream_connections_rejected_total{reason=~"limit|limit_per_ip|overload"}[5m])) > 0
         for: 5m
         labels: { severity: ticket }
@@ -174,7 +195,7 @@ groups:
           description: A limit of the configuration or of the machine is reached on {{ $labels.instance }}.
       # A short overload ends by itself, so only one that lasts needs more capacity.
       - alert: BellwetherServiceOverloaded
-        expr: sum by (job, cluster) (rate(bellwether_upstream_overload_shed_total[2m])) > 0
+        expr: sum by (job, namespace, workload, cluster) (rate(bellwether_upstream_overload_shed_total[2m])) > 0
         for: 5m
         labels: { severity: page }
         annotations:
@@ -187,12 +208,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} runs an older configuration than its file"
           description: The file was refused and the old configuration serves; a restart would fail. `bellwether check` says why.
+      # The controller generates a configuration for each sidecar, so those may differ.
       - alert: BellwetherConfigsDiffer
-        expr: count by (job) (count by (job, hash) (bellwether_config_info)) > 1
+        expr: count without (hash) (count by (job, namespace, workload, hash) (bellwether_config_info{job!~".*-sidecars"})) > 1
         for: 15m
         labels: { severity: ticket }
         annotations:
-          summary: "The proxies of {{ $labels.job }} run different configurations"
+          summary: "The proxies of {{ or $labels.workload $labels.job }} run different configurations"
           description: Compare the hash label of bellwether_config_info.
       - alert: BellwetherDiscoveryStale
         expr: bellwether_discovery_stale == 1
@@ -209,7 +231,7 @@ groups:
           summary: "{{ $value }} sidecars have lost their controller or API server"
           description: They learn of no new pod or policy. Without a controller their certificates run out.
       - alert: BellwetherPlainTextCallers
-        expr: max by (job, instance) (bellwether_problems{kind="plain_text_callers"}) > 0
+        expr: max by (job, namespace, workload, pod, instance) (bellwether_problems{kind="plain_text_callers"}) > 0
         for: 15m
         labels: { severity: ticket }
         annotations:
@@ -223,21 +245,32 @@ groups:
           summary: "The Raft voter of {{ $labels.instance }} takes no part in elections"
           description: Without a majority of the voters no endpoint leads. The command bellwether fleet shows the reason.
       - alert: BellwetherFleetAlone
-        expr: sum by (job, instance) (rate(bellwether_fleet_questions_total{result!="answered"}[5m])) > 0
+        expr: sum by (job, namespace, workload, pod, instance) (rate(bellwether_fleet_questions_total{result!="answered"}[5m])) > 0
         for: 5m
         labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} does not get all answers of the store that the proxies share"
           description: Shared rate limits are those of each proxy alone meanwhile. The log and the events of kind fleet say why.
+      # No fixed threshold suits both a certificate that lasts a year and one that lasts an hour, so there are three cases:
+      # 1. The proxy reports the certificates of listeners and clusters, and identities from files, in the last fifth of their lifetime.
+      # 2. For an identity from a SPIFFE agent, the most time that it had left during the last hour stands in for its lifetime.
+      # 3. Files that the first case does not cover, such as a client certificate for etcd, get seven days.
       - alert: BellwetherCertificateExpires
-        # The SVID of a SPIFFE agent lasts about an hour, and is renewed at half of that.
-        expr: >-
-          (bellwether_certificate_not_after_timestamp_seconds{name!="identity"} > 0) - time() < 7 * 86400
-          or bellwether_certificate_not_after_timestamp_seconds{name="identity"} - time() < 600
+        expr: |
+          max without (kind, severity, subject)
+            (label_replace(bellwether_problems{kind="certificate_expires"}, "name", "$1", "subject", "(.+)"))
+          or
+          bellwether_certificate_not_after_timestamp_seconds{name="identity"} - time()
+            < max_over_time((bellwether_certificate_not_after_timestamp_seconds{name="identity"} - time())[1h:1m]) / 5
+          or
+          label_replace(bellwether_certificate_not_after_timestamp_seconds{name!="identity"} > 0, "file", "$1", "name", ".* (.+)")
+            - time() < 7 * 86400
+          unless on (job, instance, file) label_replace(
+            bellwether_certificate_not_after_timestamp_seconds{name=~"(listener|cluster) [^ ]+ [^(].*"}, "file", "$1", "name", ".* (.+)")
         labels: { severity: ticket }
         annotations:
-          summary: "Certificate {{ $labels.name }} ends in {{ $value | humanizeDuration }}"
-          description: A renewed file is picked up without a restart; check that one was written.
+          summary: "Certificate {{ $labels.name }} should have been renewed by now"
+          description: Find out why it was not renewed. The proxy {{ or $labels.pod $labels.instance }} loads a new one without a restart.
       - alert: BellwetherCertificateMissing
         expr: bellwether_certificate_not_after_timestamp_seconds == 0
         for: 10m
@@ -254,7 +287,7 @@ groups:
           description: Raise LimitNOFILE or lower max_connections before it stops accepting.
       - alert: BellwetherWorkerLate
         expr: |
-          histogram_quantile(0.99, sum by (job, instance, le) (rate(bellwether_runtime_lag_seconds_bucket[5m]))) > 0.1
+          histogram_quantile(0.99, sum by (job, namespace, workload, pod, instance, le) (rate(bellwether_runtime_lag_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: ticket }
         annotations:
@@ -262,7 +295,7 @@ groups:
           description: The machine gives the proxy too little CPU.
       # The range bridges the moments in which shedding brings the level down.
       - alert: BellwetherOverloaded
-        expr: max by (job, instance) (max_over_time(bellwether_overload_level{level=~"high|critical"}[1m])) > 0
+        expr: max by (job, namespace, workload, pod, instance) (max_over_time(bellwether_overload_level{level=~"high|critical"}[1m])) > 0
         for: 5m
         labels: { severity: page }
         annotations:

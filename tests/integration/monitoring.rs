@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::path::Path;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use serde_json::{Value, json};
 
@@ -11,11 +12,12 @@ use crate::support::client::get;
 use crate::support::daemon::{Daemon, ReservedPort};
 use crate::support::eventually_async;
 use crate::support::group::{self, Member};
-use crate::support::pki::Authority;
+use crate::support::pki::{Authority, Wanted};
 use crate::support::proxy::{Proxy, proxy};
 use crate::support::upstream::Upstream;
 
 const DASHBOARD: &str = include_str!("../../deploy/grafana/bellwether.json");
+const KUBERNETES: &str = include_str!("../../deploy/prometheus/kubernetes.yaml");
 const RULES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/deploy/prometheus");
 
 #[test]
@@ -115,6 +117,17 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
         })
         .await;
     }
+    let unhealthy = panel_query("Unhealthy endpoints", &[("$cluster", "search")]);
+    eventually_async("the panel names the failing endpoint, and no other", || async {
+        get(proxy.web(), "/search").await;
+        label_values(port.address(), &unhealthy, "endpoint").await == [bad.address().to_string()]
+    })
+    .await;
+    let requests = panel_query("Requests by route", &[("$route", "(pay|search)")]);
+    assert_eq!(
+        label_values(port.address(), &requests, "route").await,
+        ["pay", "search"]
+    );
     let firing = query(port.address(), r#"ALERTS{alertstate="firing"}"#).await;
     let mut names: BTreeSet<_> = firing
         .iter()
@@ -170,18 +183,189 @@ async fn alerts_ratios_and_first_events_work_without_the_zeros_of_unused_routes(
     holds(r#"ALERTS{alertname="BellwetherNoEndpoint",cluster="c2"}"#).await;
 }
 
+#[tokio::test]
+async fn only_an_overdue_short_lived_certificate_alerts_and_so_does_a_killed_proxy() {
+    let mut pki = Authority::new("test");
+    let [fresh, overdue] = [("fresh", 100), ("overdue", 20)].map(|(name, hours_left)| {
+        let end = SystemTime::now() + Duration::from_hours(hours_left);
+        let wanted = Wanted {
+            names: &[name],
+            expired: false,
+        };
+        pki.issue_edited(name, wanted, |params| {
+            params.not_before = (end - Duration::from_hours(160)).into();
+            params.not_after = end.into();
+        })
+    });
+    let certificates = json!([&fresh, &overdue].map(|files| json!({ "cert": files.cert, "key": files.key })));
+    let upstream = Upstream::named("app");
+    let proxy = proxy(&format!(
+        "listeners:\n  web: {{ address: '127.0.0.1:0', tls: {{ certificates: {certificates} }} }}\n\
+         routes: [{{ cluster: app }}]\nclusters:\n  app: {{ endpoints: [{}] }}\n",
+        upstream.address()
+    ))
+    .await;
+    let port = ReservedPort::new();
+    let _prometheus = prometheus(&proxy, &port).await;
+    let address = port.address();
+    until_values(
+        address,
+        "count(bellwether_certificate_not_after_timestamp_seconds) by (job) == 2",
+        "job",
+        &["bellwether"],
+    )
+    .await;
+    let expiring = r#"ALERTS{alertname="BellwetherCertificateExpires"}"#;
+    until_values(address, expiring, "name", &[overdue.cert.to_str().unwrap()]).await;
+
+    let down = r#"ALERTS{alertname="BellwetherProxyDown"}"#;
+    until_values(address, down, "instance", &[]).await;
+    proxy.signal(rustix::process::Signal::KILL);
+    until_values(address, down, "instance", &[&proxy.admin().to_string()]).await;
+}
+
+#[tokio::test]
+async fn pods_get_the_labels_by_which_the_dashboard_filters() {
+    let upstream = Upstream::named("app");
+    let proxy = proxy(&crate::growth::many(
+        1,
+        &format!("endpoints: [{}]", upstream.address()),
+    ))
+    .await;
+    let pod = |name: &str, kind: &str, owner: &str, others: &[(&str, &str)]| {
+        let usual = [
+            ("namespace", "shop"),
+            ("pod_name", name),
+            ("pod_controller_kind", kind),
+            ("pod_controller_name", owner),
+            ("pod_phase", "Running"),
+            ("pod_container_port_name", "proxy-metrics"),
+            ("pod_container_port_number", "9901"),
+            ("pod_label_bellwether_mesh", "true"),
+        ];
+        let mut labels = json!({});
+        for (key, value) in usual.iter().chain(others) {
+            labels[format!("__meta_kubernetes_{key}")] = json!(value);
+        }
+        json!({ "targets": [proxy.admin()], "labels": labels })
+    };
+    let pods = json!([
+        pod(
+            "web-v2-6d4f-x",
+            "ReplicaSet",
+            "web-v2-6d4f",
+            &[("pod_label_pod_template_hash", "6d4f")]
+        ),
+        pod("db-main-0", "StatefulSet", "db-main", &[]),
+        pod("report-29981520-x", "Job", "report-29981520", &[]),
+        pod("migrate-2-x", "Job", "migrate-2", &[]),
+        pod(
+            "edge",
+            "",
+            "",
+            &[("namespace", "front"), ("pod_label_bellwether_mesh", "")]
+        ),
+        pod("finished", "", "", &[("pod_phase", "Succeeded")]),
+        pod("application", "", "", &[("pod_container_port_name", "http")]),
+    ]);
+    // Debian builds Prometheus without Kubernetes discovery, so static targets carry the labels that it would find.
+    let config = KUBERNETES
+        .replace(
+            "kubernetes_sd_configs: [{ role: pod }]",
+            &format!("static_configs: {pods}"),
+        )
+        .replace("scrape_interval: 30s", "scrape_interval: 1s");
+    std::fs::copy(
+        Authority::new("controller").ca(),
+        proxy.folder().join("bellwether-ca.crt"),
+    )
+    .unwrap();
+    let port = ReservedPort::new();
+    let _prometheus = start_prometheus(proxy.folder(), &config, &port).await;
+    let address = port.address();
+    let workloads = ["db-main", "edge", "migrate-2", "report", "web-v2"];
+    until_values(address, "bellwether_build_info", "workload", &workloads).await;
+    let targets = get(address, "/api/v1/targets").await.json();
+    assert_eq!(
+        targets["data"]["activeTargets"].as_array().unwrap().len(),
+        workloads.len()
+    );
+    for (selection, pod) in [
+        (("$job", "bellwether"), "edge"),
+        (("$namespace", "front"), "edge"),
+        (("$workload", "web-v2"), "web-v2-6d4f-x"),
+    ] {
+        until_values(
+            address,
+            &panel_query("Memory of the proxy", &[selection]),
+            "pod",
+            &[pod],
+        )
+        .await;
+    }
+}
+
+#[test]
+fn pod_monitors_name_workloads_by_the_same_rules_as_the_scrape_configuration() {
+    fn rules(text: &str) -> Vec<&str> {
+        text.lines()
+            .map(str::trim)
+            .filter(|line| line.contains("targetLabel: workload"))
+            .collect()
+    }
+    let tested = KUBERNETES
+        .replace("source_labels", "sourceLabels")
+        .replace("target_label", "targetLabel");
+    assert!(!rules(&tested).is_empty());
+    let chart = include_str!("../../deploy/helm/bellwether-gateway/templates/mesh.yaml");
+    let monitors = include_str!("../../deploy/prometheus/pod-monitors.yaml");
+    for manifest in monitors.split("\n---\n").chain([chart]) {
+        assert_eq!(rules(manifest), rules(&tested));
+    }
+}
+
+#[test]
+fn each_panel_has_its_own_id_and_place_and_follows_the_workload_filter() {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let mut ids = BTreeSet::new();
+    let mut cells = BTreeSet::new();
+    for panel in dashboard["panels"].as_array().unwrap() {
+        let title = &panel["title"];
+        assert!(ids.insert(panel["id"].as_u64().unwrap()), "{title} reuses an ID");
+        let [left, top, width, height] =
+            ["x", "y", "w", "h"].map(|key| panel["gridPos"][key].as_u64().unwrap());
+        for column in left..left + width {
+            assert!(
+                (top..top + height).all(|row| cells.insert((column, row))),
+                "{title} covers another panel"
+            );
+        }
+        for target in panel["targets"].as_array().unwrap() {
+            let query = target["expr"].as_str().unwrap();
+            assert!(
+                query.contains("$namespace") && query.contains("$workload"),
+                "{title}"
+            );
+        }
+    }
+}
+
 async fn prometheus(proxy: &Proxy, port: &ReservedPort) -> Daemon {
     let config = json!({
         "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
         "rule_files": [format!("{RULES}/bellwether-alerts.yaml")],
         "scrape_configs": [{ "job_name": "bellwether", "static_configs": [{ "targets": [proxy.admin()] }] }],
     });
-    std::fs::write(proxy.folder().join("prometheus.yml"), config.to_string()).unwrap();
+    start_prometheus(proxy.folder(), &config.to_string(), port).await
+}
+
+async fn start_prometheus(folder: &Path, config: &str, port: &ReservedPort) -> Daemon {
+    std::fs::write(folder.join("prometheus.yml"), config).unwrap();
     let mut command = Command::new("prometheus");
     command
         .args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"])
         .arg(format!("--web.listen-address={}", port.address()))
-        .current_dir(proxy.folder());
+        .current_dir(folder);
     let daemon = Daemon::start(&mut command, &[port]).await;
     eventually_async("Prometheus is ready", || async {
         get(port.address(), "/-/ready").await.status == 200
@@ -201,13 +385,47 @@ fn dashboard_queries() -> Vec<String> {
         let arguments = variable["query"].as_str().unwrap().strip_prefix("label_values(");
         queries.extend(arguments.map(|arguments| arguments.rsplit_once(',').unwrap().0));
     }
-    let fill = |query: &str| {
-        query
-            .replace("$job", "bellwether")
-            .replace("$instance", ".+")
-            .replace("$__rate_interval", "5m")
-    };
-    queries.into_iter().map(fill).collect()
+    queries.into_iter().map(|query| fill(query, &[])).collect()
+}
+
+fn panel_query(title: &str, selected: &[(&str, &str)]) -> String {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let mut panels = dashboard["panels"].as_array().unwrap().iter();
+    let panel = panels.find(|panel| panel["title"] == title).unwrap();
+    fill(panel["targets"][0]["expr"].as_str().unwrap(), selected)
+}
+
+/// Replaces the selected variables with their values, and the others with "All".
+fn fill(query: &str, selected: &[(&str, &str)]) -> String {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let mut query = query.replace("$__rate_interval", "5m");
+    for (variable, value) in selected {
+        query = query.replace(variable, value);
+    }
+    for variable in dashboard["templating"]["list"].as_array().unwrap() {
+        // Without `allValue`, Grafana lists the values that exist, which does not match a series that lacks the label.
+        let all = variable["allValue"].as_str().unwrap_or(".+");
+        query = query.replace(&format!("${}", variable["name"].as_str().unwrap()), all);
+    }
+    query
+}
+
+/// The value of `label` in each series of the result, sorted.
+async fn label_values(prometheus: SocketAddr, expression: &str, label: &str) -> Vec<String> {
+    let series = query(prometheus, expression).await;
+    let mut values: Vec<_> = series
+        .iter()
+        .map(|one| one["metric"][label].as_str().unwrap().to_owned())
+        .collect();
+    values.sort();
+    values
+}
+
+async fn until_values(prometheus: SocketAddr, expression: &str, label: &str, expected: &[&str]) {
+    eventually_async(&format!("{expression} has the {label} {expected:?}"), || async {
+        label_values(prometheus, expression, label).await == expected
+    })
+    .await;
 }
 
 async fn query(prometheus: SocketAddr, expression: &str) -> Vec<Value> {

@@ -34,7 +34,18 @@ spec:
   selector:
     matchLabels: { bellwether/mesh: "true" }
   # This port is not captured, so Prometheus needs no certificate.
-  podMetricsEndpoints: [{ port: proxy-metrics }]
+  podMetricsEndpoints:
+    - port: proxy-metrics
+      relabelings:
+        # The workload is the pod's owner, or the pod itself if it has none. The last two rules turn the name of a ReplicaSet into that of its
+        # Deployment, and the name of a scheduled Job into that of its CronJob, so that the label survives a rollout.
+        - { sourceLabels: [__meta_kubernetes_pod_name], targetLabel: workload }
+        - { sourceLabels: [__meta_kubernetes_pod_controller_name], regex: (.+), targetLabel: workload }
+        - { sourceLabels: [workload, __meta_kubernetes_pod_label_pod_template_hash], regex: "(.+)-[^-]+;.+", targetLabel: workload }
+        - { sourceLabels: [__meta_kubernetes_pod_controller_kind, workload], regex: "Job;(.+)-[0-9]{8,}", targetLabel: workload }
+      metricRelabelings:
+        # The operator sets `endpoint` to the name of the port, which displaces the proxy's own label of that name.
+        - { sourceLabels: [exported_endpoint], regex: (.+), targetLabel: endpoint }
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
