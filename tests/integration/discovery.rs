@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use crate::support::client::{Client, get};
 use crate::support::dns::{NameServer, Says};
 use crate::support::load::Load;
+use crate::support::mounts;
 use crate::support::proxy::{Proxy, Start, to};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async};
@@ -328,6 +329,9 @@ fn only_cluster(name: &str, settings: &str) -> String {
 
 #[tokio::test]
 async fn a_name_that_changes_its_addresses_is_followed() {
+    if !mounts::are_allowed() {
+        return mounts::left_out();
+    }
     // One port on two addresses of the loopback network.
     let (first, second) = loop {
         let first = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -411,7 +415,7 @@ async fn asking(server: &NameServer, discovery: &str) -> Proxy {
 }
 
 pub(crate) fn left_out() {
-    eprintln!("left out: a name server needs port 53, and that a privilege");
+    eprintln!("left out: a name server needs port 53, and mounts in a user namespace");
 }
 
 #[tokio::test]

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::config;
 use crate::support::client::{Client, ask, request};
 use crate::support::h2::{self, H2};
+use crate::support::mounts;
 use crate::support::proxy::{Proxy, Start, proxy, with};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async};
@@ -141,6 +142,9 @@ async fn a_large_request_is_retried_only_from_a_buffer() {
 
 #[tokio::test]
 async fn without_space_only_that_request_is_refused_and_nothing_stays() {
+    if !mounts::are_allowed() {
+        return mounts::left_out();
+    }
     for (space, cause) in [
         ("directory: disk", "no storage space"),
         ("directory: disk, max_disk: 600KiB", "max_disk"),
@@ -215,6 +219,9 @@ async fn the_service_is_rid_of_a_response_before_its_client_reads() {
 
 #[tokio::test]
 async fn a_response_outlasts_a_full_disk() {
+    if !mounts::are_allowed() {
+        return mounts::left_out();
+    }
     let (app, _) = large_responses();
     let proxy = Start::new(&config("buffer: true", &app))
         .variable("TMPDIR", "disk")

@@ -8,6 +8,7 @@ use rustix::process::Signal;
 use super::stores::Mode::{Dead, Up};
 use super::stores::*;
 use crate::support::client::{Client, ask};
+use crate::support::mounts;
 use crate::support::proxy::{Start, proxy};
 use crate::support::{eventually, eventually_async};
 
@@ -86,6 +87,9 @@ async fn two_processes_take_turns_at_one_file() {
 
 #[tokio::test]
 async fn a_disk_full_of_late_writes_refuses_new_ones_and_recovers() {
+    if !mounts::are_allowed() {
+        return mounts::left_out();
+    }
     let stores = Stores::new();
     let proxy = Start::new(&stores.config(MAJORITY, "{ late: disk }"))
         .with_small_disk()

@@ -43,8 +43,11 @@ pub(crate) struct NameServer {
 }
 
 impl NameServer {
-    /// `None` where port 53 takes a privilege that the test does not have.
+    /// `None` where the test may not bind port 53, or may not mount the `resolv.conf` that leads a proxy to this server.
     pub(crate) fn start() -> Option<Self> {
+        if !super::mounts::are_allowed() {
+            return None;
+        }
         let process = std::process::id();
         let socket = (0..=255_u8).find_map(|turn| {
             let [.., high, low] = process.to_be_bytes();

@@ -13,6 +13,7 @@ pub(crate) mod http1;
 pub(crate) mod knot;
 pub(crate) mod kubernetes;
 pub(crate) mod load;
+pub(crate) mod mounts;
 pub(crate) mod node;
 pub(crate) mod otlp;
 pub(crate) mod pebble;

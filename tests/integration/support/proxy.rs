@@ -145,12 +145,14 @@ impl Start {
     }
 
     /// Lets the process see this file of the folder in `/etc`, in a mount namespace of its own.
+    /// The test must skip itself unless `mounts::are_allowed`.
     pub(crate) fn with_etc(mut self, name: &'static str) -> Self {
         self.mounts += &format!("mount --bind {name} /etc/{name} && ");
         self
     }
 
     /// Gives the process a file system of 1 MiB as `disk` in its folder, in a mount namespace of its own.
+    /// The test must skip itself unless `mounts::are_allowed`.
     pub(crate) fn with_small_disk(mut self) -> Self {
         self.mounts += "mkdir disk && mount -t tmpfs -o size=1m tmpfs disk && ";
         self
@@ -195,10 +197,9 @@ impl Start {
             return command;
         }
 
-        let mut command = Command::new("unshare");
+        let mut command = super::mounts::unshare();
         command
-            .stdin(Stdio::null())
-            .args(["--user", "--map-root-user", "--mount", "sh", "-c"])
+            .args(["sh", "-c"])
             .arg(self.mounts.clone() + "exec \"$0\" \"$@\"")
             .arg(binary);
         command

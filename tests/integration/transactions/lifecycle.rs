@@ -7,6 +7,7 @@ use rustix::process::Signal;
 
 use super::shop::*;
 use crate::support::client::{self, Client};
+use crate::support::mounts;
 use crate::support::proxy::Start;
 use crate::support::{eventually, eventually_async};
 
@@ -131,6 +132,9 @@ async fn credentials_are_not_stored_so_a_restart_undoes_with_the_configured_ones
 
 #[tokio::test]
 async fn a_full_disk_refuses_new_transactions_and_drops_no_running_one() {
+    if !mounts::are_allowed() {
+        return mounts::left_out();
+    }
     let mut shop = Shop::new();
     shop.store = "file: disk/transactions.db".to_owned();
     shop.fail("stock.do", Fault::Hang);
@@ -267,6 +271,9 @@ async fn ended_transactions_leave_no_card_and_no_secret_in_the_files() {
 
 #[tokio::test]
 async fn a_disk_that_results_have_filled_is_usable_when_they_have_expired() {
+    if !mounts::are_allowed() {
+        return mounts::left_out();
+    }
     let mut shop = Shop::new();
     shop.store = "file: disk/transactions.db".to_owned();
     shop.fail("invoice.do", Fault::Body("x".repeat(20_000)));
