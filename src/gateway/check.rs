@@ -1,11 +1,12 @@
-//! `check`: what keeps the mesh from protecting its pods, with an exit status for scripts.
+//! `check`: what makes calls fail, or keeps the mesh from protecting its pods, with an exit status for scripts.
 
 use std::io::Write as _;
 use std::process::ExitCode;
 
 use crate::Result;
 use crate::control::api;
-use crate::edges::{Overview, printable};
+use crate::edges::printable;
+use crate::traffic::Source;
 
 /// As that of `translate` for an object that is not accepted.
 const HAS_PROBLEMS: u8 = 3;
@@ -16,7 +17,7 @@ const HAS_PROBLEMS: u8 = 3;
         reached.\n\nExample:\n  bellwether-gateway check --namespace shop"
 )]
 pub(crate) struct Options {
-    /// Check only the pods and policies of this namespace, and the controller
+    /// Check only this namespace, the Services that it depends on, and the controller
     #[arg(short, long)]
     namespace: Option<String>,
     /// The controller's Service; the default is the one that the Helm chart created
@@ -25,10 +26,9 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(options: Options) -> Result<ExitCode> {
-    let mut overview = Overview::fetch(&api::client().await?, options.controller).await?;
-    if let Some(namespace) = &options.namespace {
-        overview.keep_only(namespace);
-    }
+    let source = Source::new(&api::client().await?, options.controller).await?;
+    let overview = source.overview(options.namespace.as_deref()).await?;
+    overview.print_notes();
     let findings = overview.findings();
     let (text, status) = match findings.is_empty() {
         true => ("No problem found.".to_owned(), ExitCode::SUCCESS),

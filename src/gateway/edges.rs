@@ -1,4 +1,4 @@
-//! `edges`: who has called whom in the last minute, as the sidecars of the called pods have counted.
+//! `edges`: who has called whom in the last minute, as the sidecars of the called pods have counted, and what the callers see.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::control::api::{self, Write};
+use crate::traffic::{OLD_CONTROLLER, Source, Traffic};
 use crate::{Context as _, Result};
 
 pub(crate) const PATH: &str = "/v1/mesh/edges";
@@ -41,6 +42,9 @@ pub(crate) struct Overview {
     pub(crate) policies: Vec<PolicyProblem>,
     /// Of the controller itself.
     pub(crate) problems: Vec<String>,
+    pub(crate) secrets: Vec<SecretProblem>,
+    /// None from a controller that is older than the traffic view.
+    pub(crate) traffic: Option<Traffic>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -68,6 +72,12 @@ pub(crate) struct PodProblem {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PolicyProblem {
     pub(crate) policy: String,
+    pub(crate) problem: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct SecretProblem {
+    pub(crate) secret: String,
     pub(crate) problem: String,
 }
 
@@ -111,16 +121,15 @@ pub(crate) fn sum(reports: &[(String, &str, &Report)]) -> Vec<Edge> {
 
 pub(crate) async fn run(options: Options) -> Result<()> {
     let client = api::client().await?;
-    let mut overview = Overview::fetch(&client, options.controller).await?;
-    let mut scope = String::new();
-    if !options.all_namespaces {
-        let namespace = options.namespace.as_deref().unwrap_or(client.default_namespace());
-        overview.keep_only(namespace);
-        scope = format!(" from or to namespace {namespace}");
-    }
+    let namespace = options.namespace.as_deref().unwrap_or(client.default_namespace());
+    let namespace = (!options.all_namespaces).then_some(namespace);
+    let source = Source::new(&client, options.controller).await?;
+    let overview = source.overview(namespace).await?;
+    let scope = namespace.map_or_else(String::new, |name| format!(" from or to namespace {name}"));
     let text = if options.json {
         format!("{:#}", json!(overview))
     } else {
+        overview.print_notes();
         overview.text(&scope)
     };
     drop(writeln!(std::io::stdout(), "{text}"));
@@ -135,7 +144,7 @@ fn shown(account: &str, workload: &str) -> String {
     }
 }
 
-async fn find_controller(client: &kube::Client) -> Result<String> {
+pub(crate) async fn find_controller(client: &kube::Client) -> Result<String> {
     let help = "name its Service with --controller NAMESPACE/NAME";
     let found = api::get(
         client,
@@ -216,8 +225,23 @@ fn failure(controller: &Name, error: &api::Error) -> String {
 }
 
 impl Overview {
-    pub(crate) async fn fetch(client: &kube::Client, controller: Option<String>) -> Result<Self> {
-        Viewer::new(client, controller).await?.get(PATH).await
+    /// Says on standard error what the traffic view lacks.
+    pub(crate) fn print_notes(&self) {
+        let mut notes = Vec::new();
+        match &self.traffic {
+            None => notes.push(OLD_CONTROLLER.to_owned()),
+            Some(traffic) => {
+                notes.clone_from(&traffic.notes);
+                if let hidden @ 1.. = traffic.hidden_services {
+                    notes.push(format!(
+                        "Services hidden because you may not list pods in their namespaces: {hidden}."
+                    ));
+                }
+            }
+        }
+        for note in notes {
+            drop(writeln!(std::io::stderr(), "note: {note}"));
+        }
     }
 
     pub(crate) fn keep_only(&mut self, namespace: &str) {
@@ -225,6 +249,10 @@ impl Overview {
         self.edges.retain(|edge| is_in(&edge.from) || is_in(&edge.to));
         self.pods.retain(|pod| is_in(&pod.pod));
         self.policies.retain(|policy| is_in(&policy.policy));
+        self.secrets.retain(|secret| is_in(&secret.secret));
+        if let Some(traffic) = &mut self.traffic {
+            traffic.keep_only(namespace);
+        }
     }
 
     /// One line for each problem.
@@ -239,7 +267,17 @@ impl Overview {
             .problems
             .iter()
             .map(|problem| format!("Controller: {problem}"));
-        pods.chain(policies).chain(own).collect()
+        let secrets = self
+            .secrets
+            .iter()
+            .map(|SecretProblem { secret, problem }| format!("Secret {secret} {problem}"));
+        let services = self.traffic.iter().flat_map(Traffic::findings);
+        services
+            .chain(pods)
+            .chain(policies)
+            .chain(secrets)
+            .chain(own)
+            .collect()
     }
 
     fn text(&self, scope: &str) -> String {
@@ -259,18 +297,17 @@ impl Overview {
                 edge.failed.to_string(),
             ]
         }));
-        let mut lines = table(&rows);
-        if self.edges.is_empty() {
-            lines = vec![format!(
+        let of_callers = self.traffic.as_ref().map(Traffic::table).unwrap_or_default();
+        let of_servers = match (self.edges.is_empty(), of_callers.is_empty()) {
+            (false, _) => table(&rows),
+            (true, false) => Vec::new(),
+            (true, true) => vec![format!(
                 "No sidecar has reported a call{scope} in the last minute."
-            )];
-        }
-        let findings = self.findings();
-        if !findings.is_empty() {
-            lines.push(String::new());
-        }
-        lines.extend(findings);
-        printable(&lines)
+            )],
+        };
+        let mut sections = vec![of_servers, of_callers, self.findings()];
+        sections.retain(|lines| !lines.is_empty());
+        printable(&sections.join(&String::new()))
     }
 }
 

@@ -9,9 +9,11 @@ mod client;
 mod control;
 mod edges;
 mod follow;
+mod graph;
 mod leader;
 mod offline;
 mod protocol;
+mod traffic;
 
 use std::io::{IsTerminal as _, Write as _};
 use std::process::{ExitCode, Termination};
@@ -30,15 +32,17 @@ type Result<T, E = String> = std::result::Result<T, E>;
 #[derive(Debug, Parser)]
 #[command(name = "bellwether-gateway", version, long_version = bellwether_version::LONG)]
 enum Command {
-    /// Check the mesh for missing or outdated sidecars, plain-text traffic, policies that are not applied, and problems with the issuer or the controllers
+    /// Check the mesh for failing Services, missing or outdated sidecars, plain-text traffic, policies that are not applied, and problems with the issuer or the controllers
     Check(check::Options),
     /// Run the controller, which watches the cluster, creates and configures the pods of Gateways, and updates the status of resources
     Control(Box<control::Options>),
-    /// Show which workloads call each other in the mesh, and whether they use mutual TLS
+    /// Show which workloads call each other in the mesh, with their rates, success rates, latencies and use of mutual TLS
     #[command(after_help = "Example:\n  bellwether-gateway edges --namespace shop")]
     Edges(edges::Options),
     /// Run next to a Gateway's proxy to fetch its configuration from the controller and reload it
     Follow(follow::Options),
+    /// Open a live graph of the mesh's traffic in the browser, which marks the likely cause when calls fail
+    Graph(graph::Options),
     /// Show which leader each caller of a Service uses, or pause and resume all callers for a switchover
     #[command(
         after_help = "Examples:\n  bellwether-gateway leader db --namespace shop\n  bellwether-gateway \
@@ -57,6 +61,7 @@ pub fn main() -> ExitCode {
         Command::Control(options) => serve(control::run(*options)),
         Command::Edges(options) => serve(edges::run(options)),
         Command::Follow(options) => serve(follow::run(options)),
+        Command::Graph(options) => serve(graph::run(options)),
         Command::Leader(options) => serve(leader::run(options)),
         Command::Translate(options) => offline::run(&options),
     };

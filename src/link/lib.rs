@@ -18,6 +18,7 @@ pub mod leaders;
 mod parts;
 pub mod protocol;
 mod sidecar;
+pub mod traffic;
 mod window;
 
 pub use self::connection::Link;

@@ -5,11 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
 use crate::Files;
 use crate::leaders::GroupReport;
+use crate::traffic::TrafficReport;
 
 /// Of the poll.
 pub const PATH: &str = "/v1/mesh";
@@ -58,6 +60,8 @@ pub struct Report {
     pub groups: Vec<GroupReport>,
     /// IDs of the orders in its directory. None from a sidecar that is older than orders.
     pub orders: Option<BTreeSet<u64>>,
+    /// None from a Gateway, and from a sidecar that is older than the traffic view.
+    pub traffic: Option<Arc<TrafficReport>>,
 }
 
 /// Of one caller to one port.

@@ -39,6 +39,8 @@ pub struct CallerCount {
     pub failed_connections: u64,
     /// Connections that are open now.
     pub open_connections: u64,
+    /// Requests and connections that were denied.
+    pub denied: u64,
 }
 
 #[derive(Debug)]
@@ -96,6 +98,7 @@ impl Callers {
                 failed_connections: connections(CallerResult::Denied) + connections(CallerResult::Failure),
                 connections: cells.sum(|block| &block.opened),
                 open_connections: cells.sum(|block| &block.caller_open),
+                denied: requests(CallerResult::Denied) + connections(CallerResult::Denied),
             }
         });
         counts.collect()

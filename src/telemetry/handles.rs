@@ -441,6 +441,7 @@ pub struct ClusterMetrics {
     pub unanswered: Unanswered,
     /// Mirrored requests that got no response, for the status.
     pub(crate) mirrors_lost: AtomicU64,
+    pub(crate) unserved_connections: AtomicU64,
     /// Late writes, if the proxy copies writes to every endpoint.
     pub copies: parking_lot::Mutex<super::CopyMetrics>,
     /// Number of endpoints per state, as set by [`ClusterMetrics::set_endpoints`].
@@ -498,6 +499,7 @@ impl ClusterMetrics {
             endpoints: Default::default(),
             unanswered: Unanswered::default(),
             mirrors_lost: AtomicU64::new(0),
+            unserved_connections: AtomicU64::new(0),
             copies: parking_lot::Mutex::default(),
             discovered: AtomicBool::new(false),
             last_discovery: AtomicU64::new(0),

@@ -5,9 +5,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_core::Moment;
-use bellwether_core::status::words::counted;
+use bellwether_core::status::words::{counted, with_countdown};
 use bellwether_core::status::{
-    AccessFileProblem, Dropped, FailureCounts, Impact, MemberWatch, Notice, ProblemJournal, Tally, headline,
+    AccessFileProblem, Dropped, FailureCounts, Finding, Impact, MemberWatch, Notice, ProblemJournal, Tally,
+    headline,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -125,6 +126,19 @@ impl StatusBoard {
     /// True while a stream is open.
     pub fn has_readers(&self) -> bool {
         self.judged.receiver_count() > 0
+    }
+
+    /// The open problems, the worst first, with their countdowns filled in. Secrets are not masked yet.
+    pub fn findings(&self) -> Vec<Finding> {
+        let state = self.state.lock();
+        let open = state.journal.open().into_iter();
+        open.map(|problem| {
+            let mut finding = problem.finding.clone();
+            let left = finding.until.map(|until| until.since(state.now));
+            finding.does = with_countdown(&finding.does, left.unwrap_or_default());
+            finding
+        })
+        .collect()
     }
 
     /// The worst problem in one line, for a service manager.

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use serde::Deserialize as _;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -10,6 +11,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::leaders::{GroupReports, SharedGroup, called_port, known_orders};
+use super::traffic::{TrafficMeter, keep_sampling};
 use bellwether_admin::{AdminContext, OperatorCommand, ReloadOutcome};
 use bellwether_cluster::group::Leadership;
 use bellwether_compile::{DiscoveryTask, Plan};
@@ -63,6 +65,7 @@ impl Controller {
         });
         this.task.spawn(async move {
             let (refusals, mut window) = (watch::Sender::new(Vec::new()), CallWindow::default());
+            let meter = Mutex::new(TrafficMeter::new(Instant::now()));
             let report = || {
                 let mut report = window.report(
                     admin.recorder.callers().into_iter().map(totals).collect(),
@@ -71,11 +74,14 @@ impl Controller {
                 report.problems.clone_from(&refusals.borrow());
                 report.orders = known_orders(&state.directory.borrow());
                 report.groups = groups.borrow().values().cloned().collect();
+                report.traffic = Some(Arc::new(meter.lock().report(&admin)));
                 let snapshot = admin.cell.load();
                 let callers = snapshot
                     .listeners
                     .iter()
                     .find_map(|listener| listener.mesh())
+                    // A strict pod has refused these callers, which is what it is meant to do.
+                    .filter(|mesh| !mesh.is_strict)
                     .map(super::plain_callers);
                 report.problems.extend(
                     callers
@@ -88,6 +94,7 @@ impl Controller {
             };
             tokio::join!(
                 Box::pin(link.run(services, report)),
+                keep_sampling(&meter, &admin),
                 load_files(files, own, calls, &state, &admin, &refusals)
             );
         });

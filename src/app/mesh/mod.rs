@@ -3,6 +3,7 @@
 mod controller;
 mod leaders;
 mod own_pod;
+mod traffic;
 
 use std::sync::Arc;
 use std::time::Duration;

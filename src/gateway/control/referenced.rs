@@ -164,6 +164,12 @@ impl Referenced {
         self.deleted.insert(key, secret.until);
     }
 
+    /// The deleted Secrets, each with the second at which its content is dropped.
+    pub(super) fn deadlines(&self) -> Vec<(Name, u64)> {
+        let deleted = self.deleted.iter();
+        deleted.map(|(key, until)| (key.name.clone(), *until)).collect()
+    }
+
     pub(super) fn warnings(&self) -> impl Iterator<Item = Event> {
         self.deleted.keys().map(|key| Event {
             object: key.clone(),

@@ -342,7 +342,7 @@ impl Server {
                     Some(token) => self.review(token).await?.pod(),
                     None => credential(&head, "Ticket").and_then(|ticket| mesh.holder_of(ticket)),
                 };
-                mesh.answer(&pod.ok_or_else(invalid)?, &read_poll(body).await?)
+                mesh.answer(&pod.ok_or_else(invalid)?, read_poll(body).await?)
                     .await
             }
             (&Method::GET, REPORTS_PATH) => reports(Detail::All),

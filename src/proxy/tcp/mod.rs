@@ -228,7 +228,10 @@ impl ConnectionCx {
             tunnel: &mut client.tunnel,
             has_waited: false,
         };
-        let (io, connected) = self.connect(Arc::clone(cluster), &mut caller).await?;
+        let (io, connected) = self
+            .connect(Arc::clone(cluster), &mut caller)
+            .await
+            .inspect_err(|_| cluster.metrics.count_unserved_connection())?;
         let first: &[u8] = if self.is_from_sidecar() {
             &[MESH_CONNECTED]
         } else {

@@ -2,6 +2,7 @@
 //!
 //! The directory has watches of its own, so an endpoint never waits for a translation.
 
+mod agents;
 mod directory;
 mod issuer;
 mod keeper;
@@ -11,6 +12,7 @@ mod poll;
 mod reports;
 mod sources;
 mod ticket;
+mod traffic;
 mod trust;
 
 use std::collections::BTreeMap;
@@ -20,6 +22,7 @@ use std::sync::Arc;
 use bellwether_discovery::kubernetes::{Entry, EntryKind, Pod};
 use bellwether_translate::Name;
 use bellwether_translate::mesh::{Defaults, Services, SidecarFiles};
+use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch as latest};
 use tokio::task::JoinSet;
 
@@ -115,6 +118,8 @@ pub(super) struct Mesh {
     tickets: Tickets,
     reports: Reports,
     pub(super) policies: Policies,
+    /// Secrets that are deleted and still in use, each with the second at which that use ends.
+    pub(super) deleted_secrets: Mutex<Vec<(Name, u64)>>,
     replicas: Connector,
     health: Arc<Health>,
 }
@@ -134,6 +139,7 @@ impl Mesh {
             tickets: Tickets::new(&authority.key),
             reports: Reports::default(),
             policies: Policies::default(),
+            deleted_secrets: Mutex::default(),
             replicas: Connector::new(&authority.certificate)?,
             health: Arc::clone(health),
         }))

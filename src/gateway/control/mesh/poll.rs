@@ -102,7 +102,11 @@ impl Mesh {
         self.tickets.verify(ticket, now())
     }
 
-    pub(in super::super) async fn answer(&self, holder: &Holder, poll: &Poll) -> Result<Reply, Refusal> {
+    pub(in super::super) async fn answer(&self, holder: &Holder, mut poll: Poll) -> Result<Reply, Refusal> {
+        if let Some(traffic) = &mut poll.report.traffic {
+            Arc::make_mut(traffic).bound();
+        }
+        let poll = &poll;
         let wait = if self.health.is_cut_off() {
             0
         } else {

@@ -14,13 +14,14 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
+use super::agents::Agents;
 use super::ticket::{Holder, Replica};
 use super::{Mesh, now};
 use crate::client::exchange;
 use crate::control::api;
 use crate::control::health::MeshFigures;
 use crate::control::workloads::Part;
-use crate::edges::{Overview, PodProblem};
+use crate::edges::{Overview, PodProblem, SecretProblem};
 use crate::{Context as _, Result};
 
 pub(crate) const REPORTS_PATH: &str = "/v1/mesh/reports";
@@ -220,8 +221,10 @@ impl Mesh {
 
     /// Who calls whom, and what needs a look.
     pub(in super::super) async fn overview(&self, client: &kube::Client) -> Overview {
-        let (Survey { pods, mut failures }, missing) =
-            tokio::join!(self.survey(Detail::All), self.missing_replicas(client));
+        let (survey, missing) = tokio::join!(self.survey(Detail::All), self.missing_replicas(client));
+        // Adding up a large mesh takes a while, and must not hold up the polls on this thread.
+        let traffic = tokio::task::block_in_place(|| self.traffic(&survey));
+        let Survey { pods, mut failures } = survey;
         failures.extend(missing);
         let view = self.view.borrow();
         failures.extend(view.issuer_problem.clone());
@@ -230,6 +233,7 @@ impl Mesh {
                 .as_ref()
                 .and_then(|trust| issuer_notice(trust.signer.end, now())),
         );
+        let agents = Agents::among(view.pods.values().map(|pod| &**pod));
         let mut found = Vec::new();
         for (name, pod) in &view.pods {
             let mut problems = match pods.get(name) {
@@ -243,7 +247,10 @@ impl Mesh {
                 None if view.lacks_sidecar(pod) => {
                     vec!["has no sidecar, so it admits any caller; restart it".to_owned()]
                 }
-                None => continue,
+                None => match agents.problem_of(pod) {
+                    Some(problem) => vec![problem],
+                    None => continue,
+                },
             };
             let files = view
                 .translated
@@ -269,7 +276,19 @@ impl Mesh {
             pods: found,
             policies: self.policies.problems(),
             problems: failures,
+            secrets: self.deleted_secrets.lock().iter().map(deleted_secret).collect(),
+            traffic: Some(traffic),
         }
+    }
+}
+
+fn deleted_secret((name, until): &(Name, u64)) -> SecretProblem {
+    let left = until.saturating_sub(now().as_secs());
+    SecretProblem {
+        secret: name.to_string(),
+        problem: format!(
+            "is deleted but still in use; restore it before its last content is dropped in {left} s"
+        ),
     }
 }
 
@@ -286,7 +305,7 @@ fn issuer_notice(end: Duration, now: Duration) -> Option<String> {
 }
 
 /// Name of what has made a pod, by the labels that Kubernetes gives the pods of each kind.
-fn workload(pod: &Pod) -> &str {
+pub(super) fn workload(pod: &Pod) -> &str {
     let name = pod.name();
     let made = if let Some(hash) = pod.label("pod-template-hash") {
         name.rsplit_once(&format!("-{hash}-"))

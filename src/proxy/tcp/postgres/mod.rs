@@ -151,7 +151,11 @@ async fn start(
             Err((Reason::Denied, NEEDS_TLS.into()))
         }
         (Ok(Opening::Startup(startup)), Some(cluster)) => tokio::select! {
-            result = Box::pin(cx.log_in(cluster, &mut client, startup)) => result,
+            result = Box::pin(cx.log_in(Arc::clone(&cluster), &mut client, startup)) => result.inspect_err(|(reason, _)| {
+                if bellwether_core::status::is_failure(*reason) {
+                    cluster.metrics.count_unserved_connection();
+                }
+            }),
             () = poll_fn(|task| driver::ready_if(cut.poll_draining(task))) => Err((Reason::Draining, STOPPING.into())),
         },
         (other, _) => Err((

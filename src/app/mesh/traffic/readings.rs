@@ -1,0 +1,102 @@
+//! Turns counters that only grow into the calls since the previous sample.
+
+use std::any::Any;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+
+use bellwether_core::Reason;
+use bellwether_link::traffic::Counts;
+use bellwether_telemetry::{CallerCount, ClusterMetrics, RouteMetrics};
+
+const UNREACHABLE: &[Reason] = &[
+    Reason::NoEndpoint,
+    Reason::ConnectFailed,
+    Reason::ConnectTimeout,
+    Reason::TlsFailed,
+];
+const SHED: &[Reason] = &[
+    Reason::Overload,
+    Reason::Overflow,
+    Reason::QueueFull,
+    Reason::QueueTimeout,
+];
+
+/// The totals at the previous sample.
+#[derive(Default)]
+pub(super) struct Readings {
+    /// By the address of a metrics handle. A name would not do: a route that returns after a while may or may not get its
+    /// old counters back. The weak reference keeps the address from being reused.
+    handles: BTreeMap<usize, (Weak<dyn Any + Send + Sync>, Counts)>,
+    callers: BTreeMap<(String, u16), Counts>,
+}
+
+impl Readings {
+    pub(super) fn forget_unused(&mut self) {
+        self.handles.retain(|_, (handle, _)| handle.strong_count() > 0);
+    }
+
+    pub(super) fn new_requests(&mut self, route: &Arc<RouteMetrics>) -> Counts {
+        let before = self.of(route);
+        if route.ended() == before.outcomes.requests {
+            return Counts::default();
+        }
+        let totals = route.totals();
+        let mut now = Counts::default();
+        now.outcomes.requests = totals.requests;
+        now.outcomes.failed = totals.failed;
+        now.outcomes.unreachable = route.failed_for(UNREACHABLE);
+        now.outcomes.timed_out = totals.timed_out;
+        now.outcomes.shed = route.failed_for(SHED);
+        now.outcomes.breaker_open = route.failed_for(&[Reason::BreakerOpen]);
+        now.outcomes.denied = totals.forbidden;
+        now.outcomes.limited = totals.limited;
+        now.outcomes.cancelled = totals.cancelled;
+        now.retries = totals.retries;
+        for (lower, upper, count) in totals.latency {
+            now.latency.record(lower, upper, count);
+        }
+        let mut new = advance(before, now);
+        // `status` excuses a gRPC call whose deadline was very short, but its caller has got an error all the same.
+        new.outcomes.failed = new.outcomes.failed.max(new.outcomes.timed_out);
+        new
+    }
+
+    pub(super) fn new_connections(&mut self, cluster: &Arc<ClusterMetrics>) -> Counts {
+        let mut now = Counts::default();
+        now.retries = cluster.attempted_connects();
+        now.outcomes.failed = cluster.unserved_connections();
+        now.outcomes.unreachable = now.outcomes.failed;
+        now.outcomes.requests = cluster.successful_connects() + now.outcomes.failed;
+        let mut new = advance(self.of(cluster), now);
+        // The first attempt of each connection is no retry.
+        new.retries = new.retries.saturating_sub(new.outcomes.requests);
+        new
+    }
+
+    pub(super) fn new_calls_from(&mut self, caller: &CallerCount) -> Counts {
+        let mut now = Counts::default();
+        now.outcomes.denied = caller.denied;
+        now.outcomes.requests = match caller.requests {
+            0 => caller.connections,
+            requests => requests + caller.failed_connections,
+        };
+        advance(
+            self.callers
+                .entry((caller.peer.clone(), caller.port))
+                .or_default(),
+            now,
+        )
+    }
+
+    fn of<H: Any + Send + Sync>(&mut self, handle: &Arc<H>) -> &mut Counts {
+        let weak: Weak<H> = Arc::downgrade(handle);
+        let entry = self.handles.entry(weak.as_ptr().addr());
+        &mut entry.or_insert((weak, Counts::default())).1
+    }
+}
+
+fn advance(before: &mut Counts, now: Counts) -> Counts {
+    let new = now.since(before);
+    *before = now;
+    new
+}

@@ -1,0 +1,256 @@
+//! Adds up the reports of sidecars, by calling workload and by Service. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bellwether_link::traffic::{Latency, Outbound, Outcomes, Pace, Protocol, TrafficReport};
+use bellwether_translate::Name;
+
+use super::cause::{self, Evidence};
+use super::{Call, Cause, Figures, Problem, Service, Traffic};
+
+/// Greatest number of problems that are shown for a Service.
+const MAX_PROBLEMS: usize = 6;
+/// A caller that was served within this time shows that a policy does not refuse everybody.
+const SERVED_SECONDS: u64 = 60;
+
+/// A report, with the identity that the controller has verified for its pod.
+pub(crate) struct Sidecar<'a> {
+    pub(crate) pod: &'a Name,
+    /// `NAMESPACE/ACCOUNT`
+    pub(crate) account: String,
+    /// `NAMESPACE/WORKLOAD`
+    pub(crate) workload: String,
+    pub(crate) report: &'a TrafficReport,
+}
+
+/// A Service, as the API server describes it.
+#[derive(Default)]
+pub(crate) struct Target {
+    pub(crate) ready_pods: usize,
+    pub(crate) backends: BTreeMap<Name, Backend>,
+}
+
+/// A pod of a Service, whether it is ready or not.
+pub(crate) struct Backend {
+    /// `NAMESPACE/WORKLOAD`
+    pub(crate) workload: String,
+    /// Each port of the Service, with the container's port to which it leads.
+    pub(crate) ports: Vec<(u16, u16)>,
+}
+
+/// What the pods of a Service say about one of its ports.
+#[derive(Default)]
+struct ServedPort<'a> {
+    /// By account: its current calls, and the last known ones.
+    callers: BTreeMap<&'a str, (Outcomes, Outcomes)>,
+    serves_somebody: bool,
+    is_overloaded: bool,
+}
+
+impl<'a> ServedPort<'a> {
+    fn add(&mut self, report: &'a TrafficReport, own_port: u16) {
+        self.is_overloaded |= report.overloaded_ports.contains(&own_port);
+        for row in report.inbound.iter().filter(|row| row.port == own_port) {
+            let latest = row.activity.latest();
+            self.serves_somebody |=
+                row.activity.idle_seconds < SERVED_SECONDS && latest.denied <= latest.requests / 2;
+            // Refusing a caller without a certificate is what strict mode and policies are for.
+            if row.peer != "plain" && latest.denied > 0 {
+                let sums = self.callers.entry(&row.peer).or_default();
+                sums.0.merge(&row.activity.current());
+                sums.1.merge(&latest);
+            }
+        }
+    }
+
+    fn refuses_everybody(&self) -> bool {
+        let mut all = Outcomes::default();
+        self.callers.values().for_each(|(current, _)| all.merge(current));
+        !self.serves_somebody && cause::is_significant(all.denied, all.requests)
+    }
+
+    /// A caller sees only a 403 or a reset. These count as denied if the called sidecars confirm that they have denied its account.
+    fn confirm_denials(&self, account: &str, row: &Outbound, mut seen: Outcomes) -> Outcomes {
+        let denied = self.callers.get(account).map_or(0, |(_, latest)| latest.denied);
+        let is_confirmed = |count: u64| denied >= count.div_ceil(2);
+        if !is_confirmed(seen.denied) {
+            seen.denied = 0;
+        }
+        if row.protocol == Protocol::Tcp && denied > 0 {
+            seen.denied = std::mem::take(&mut seen.failed);
+            seen.unreachable = 0;
+        }
+        seen
+    }
+}
+
+/// Rates per second. Pods have windows of different lengths, so their counts cannot be added up first.
+#[derive(Default)]
+struct Rates {
+    requests: f64,
+    unsuccessful: f64,
+    retries: f64,
+    refusals: f64,
+    latency: Latency,
+}
+
+impl Rates {
+    fn add(&mut self, row: &Outbound, recent: &Outcomes, seconds: f64) {
+        let rate = |count: u64| count as f64 / seconds.max(1.0);
+        let refusals = [recent.denied, recent.limited, recent.shed, recent.breaker_open];
+        self.requests += rate(recent.requests);
+        self.unsuccessful += rate(recent.unsuccessful());
+        self.retries += rate(row.activity.recent.retries);
+        self.refusals += refusals.into_iter().map(rate).sum::<f64>();
+        self.latency.merge(&row.activity.recent.latency);
+    }
+
+    fn figures(&self) -> Figures {
+        let rounded = |value: f64| (value * 1e4).round() / 1e4;
+        let quantile = |share| self.latency.quantile(share).map(rounded);
+        Figures {
+            requests_per_second: rounded(self.requests),
+            success_rate: (self.requests > 0.0).then(|| rounded(1.0 - self.unsuccessful / self.requests)),
+            p50_ms: quantile(0.5),
+            p95_ms: quantile(0.95),
+            p99_ms: quantile(0.99),
+            retries_per_second: rounded(self.retries),
+            refusals_per_second: rounded(self.refusals),
+        }
+    }
+}
+
+/// A Service while the reports are added up.
+struct ServiceSum<'a> {
+    service: Service,
+    ports: BTreeMap<u16, ServedPort<'a>>,
+    rates: Rates,
+    /// By workload and port.
+    calls: BTreeMap<(&'a str, u16), (Call, Rates, Evidence)>,
+}
+
+impl<'a> ServiceSum<'a> {
+    /// Begins with what the Service's own pods say.
+    fn new(name: &str, target: &Target, sidecars: &BTreeMap<&Name, &Sidecar<'a>>) -> Self {
+        let mut service = Service {
+            name: name.to_owned(),
+            ready_pods: target.ready_pods,
+            ..Service::default()
+        };
+        let mut ports = BTreeMap::<u16, ServedPort<'_>>::new();
+        for (pod, backend) in &target.backends {
+            service.workloads.insert(backend.workload.clone());
+            let Some(sidecar) = sidecars.get(pod) else {
+                continue;
+            };
+            for (port, own_port) in &backend.ports {
+                ports.entry(*port).or_default().add(sidecar.report, *own_port);
+            }
+            add_problems(&mut service.problems, sidecar, None);
+        }
+        // The other half is for what its callers say.
+        service.problems.truncate(MAX_PROBLEMS / 2);
+        let callers = ports.values().flat_map(|port| &port.callers);
+        service.refused_callers = callers
+            .filter(|(_, (_, latest))| cause::is_significant(latest.denied, latest.requests))
+            .map(|(account, _)| (*account).to_owned())
+            .collect();
+        if ports.values().any(ServedPort::refuses_everybody) {
+            service.trouble = Some(Cause::Refused);
+        } else if ports.values().any(|port| port.is_overloaded) {
+            service.trouble = Some(Cause::Overloaded);
+        }
+        Self {
+            service,
+            ports,
+            rates: Rates::default(),
+            calls: BTreeMap::new(),
+        }
+    }
+
+    fn add(&mut self, caller: &'a Sidecar<'_>, row: &Outbound) {
+        let port = self.ports.entry(row.port).or_default();
+        let confirmed = |seen| port.confirm_denials(&caller.account, row, seen);
+        let recent = confirmed(row.activity.recent.outcomes);
+        let (call, rates, evidence) = self.calls.entry((&caller.workload, row.port)).or_default();
+        self.rates.add(row, &recent, caller.report.seconds);
+        rates.add(row, &recent, caller.report.seconds);
+        call.protocol = row.protocol;
+        call.open_breakers = call.open_breakers.saturating_add(row.open_breakers);
+        // Each calling pod ejects the same endpoints for itself.
+        call.ejected_endpoints = call.ejected_endpoints.max(row.ejected_endpoints);
+        evidence.current.merge(&confirmed(row.activity.current()));
+        evidence.latest.merge(&confirmed(row.activity.latest()));
+        evidence.pace = match port.is_overloaded {
+            true => Pace::Overloaded,
+            false => evidence.pace.min(row.pace),
+        };
+        evidence.lacks_pods |= self.service.ready_pods == 0 && !row.is_rerouted;
+        add_problems(&mut self.service.problems, caller, Some(&row.service));
+    }
+}
+
+/// Adds a pod's problems about a called Service, or about itself. One pod speaks for all that have the same kind of problem.
+fn add_problems(problems: &mut Vec<Problem>, sidecar: &Sidecar<'_>, about: Option<&str>) {
+    for (service, status) in &sidecar.report.problems {
+        let is_known = problems.iter().any(|known| known.status.cause == status.cause);
+        if service.as_deref() == about && !is_known && problems.len() < MAX_PROBLEMS {
+            problems.push(Problem {
+                pod: sidecar.pod.to_string(),
+                status: status.clone(),
+            });
+        }
+    }
+}
+
+impl Traffic {
+    /// `targets` has the Services by `NAMESPACE/NAME`. Calls to any other are dropped, so a pod cannot invent a Service.
+    pub(crate) fn merge(sidecars: &[Sidecar<'_>], targets: &BTreeMap<String, Target>) -> Self {
+        let by_pod = sidecars.iter().map(|sidecar| (sidecar.pod, sidecar)).collect();
+        let mut rows = BTreeMap::<&str, Vec<_>>::new();
+        for sidecar in sidecars {
+            for row in &sidecar.report.outbound {
+                rows.entry(&row.service).or_default().push((sidecar, row));
+            }
+        }
+        let mut traffic = Self::default();
+        let mut all_evidence = Vec::new();
+        for (name, target) in targets {
+            let mut sum = ServiceSum::new(name, target, &by_pod);
+            for (caller, row) in rows.remove(name.as_str()).unwrap_or_default() {
+                sum.add(caller, row);
+            }
+            if sum.calls.is_empty() && sum.service.trouble.is_none() {
+                continue;
+            }
+            for ((from, port), (call, rates, evidence)) in sum.calls {
+                traffic.calls.push(Call {
+                    from: from.to_owned(),
+                    to: name.clone(),
+                    port,
+                    figures: rates.figures(),
+                    ..call
+                });
+                all_evidence.push(evidence);
+            }
+            sum.service.figures = sum.rates.figures();
+            traffic.services.push(sum.service);
+        }
+        traffic.drop_aliases();
+        cause::judge(&mut traffic, &all_evidence);
+        traffic.calls.sort_by(|one, other| one.from.cmp(&other.from));
+        traffic
+    }
+
+    /// A pod cannot tell which of its Services was called. If callers name one, the others need not repeat its trouble.
+    fn drop_aliases(&mut self) {
+        let called: BTreeSet<&str> = self.calls.iter().map(|call| call.to.as_str()).collect();
+        let named = self
+            .services
+            .iter()
+            .filter(|service| service.trouble.is_some() && called.contains(&*service.name));
+        let covered: BTreeSet<String> = named.flat_map(|service| service.workloads.clone()).collect();
+        self.services
+            .retain(|service| called.contains(&*service.name) || !service.workloads.is_subset(&covered));
+    }
+}

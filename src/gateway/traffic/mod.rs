@@ -1,0 +1,114 @@
+//! The traffic view: what callers see of each Service, and which Service is the likely cause when calls fail.
+//!
+//! The controller adds up the sidecars' reports (`merge`) and judges the result (`cause`). A command then narrows the view to the
+//! namespaces that its user has asked for and may see (`scope`). Because the judgement comes first, every command and every user
+//! gets the same cause.
+//!
+//! These types are the `traffic` field of `edges --json`, so fields may be added but not changed.
+
+mod cause;
+mod merge;
+mod scope;
+#[cfg(test)]
+mod tests;
+mod text;
+
+use std::collections::BTreeSet;
+
+use bellwether_link::traffic::{Protocol, StatusProblem};
+use serde::{Deserialize, Serialize};
+
+pub(crate) use self::merge::{Backend, Sidecar, Target};
+pub(crate) use self::scope::{OLD_CONTROLLER, Source};
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Traffic {
+    pub(crate) calls: Vec<Call>,
+    pub(crate) services: Vec<Service>,
+    /// Number of Services that are left out because the user may not see their namespaces.
+    pub(crate) hidden_services: usize,
+    /// Number of likely causes among them.
+    pub(crate) hidden_causes: usize,
+    /// Sentences that say why the view is incomplete. They contain no names.
+    pub(crate) notes: Vec<String>,
+}
+
+/// The calls of one workload to one port of a Service. On a TCP port, a request is a new connection.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Call {
+    /// `NAMESPACE/WORKLOAD`
+    pub(crate) from: String,
+    /// `NAMESPACE/SERVICE`
+    pub(crate) to: String,
+    pub(crate) port: u16,
+    pub(crate) protocol: Protocol,
+    #[serde(flatten)]
+    pub(crate) figures: Figures,
+    pub(crate) open_breakers: u32,
+    pub(crate) ejected_endpoints: u32,
+    /// Why these calls fail, if enough of them do.
+    pub(crate) trouble: Option<Cause>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Figures {
+    pub(crate) requests_per_second: f64,
+    /// From 0 to 1, or none without requests.
+    pub(crate) success_rate: Option<f64>,
+    pub(crate) p50_ms: Option<f64>,
+    pub(crate) p95_ms: Option<f64>,
+    pub(crate) p99_ms: Option<f64>,
+    pub(crate) retries_per_second: f64,
+    /// Requests that an access policy, a rate limit, load shedding or a circuit breaker has turned away.
+    pub(crate) refusals_per_second: f64,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Service {
+    /// `NAMESPACE/SERVICE`
+    pub(crate) name: String,
+    /// The workloads behind it, named as in [`Call::from`].
+    pub(crate) workloads: BTreeSet<String>,
+    pub(crate) ready_pods: usize,
+    /// The sum over all its callers.
+    #[serde(flatten)]
+    pub(crate) figures: Figures,
+    pub(crate) trouble: Option<Cause>,
+    /// The trouble in words that can follow the name, such as "has no ready pods". Empty without trouble.
+    pub(crate) summary: String,
+    pub(crate) likely_cause: bool,
+    /// The likely causes that explain its trouble, unless it is one itself.
+    pub(crate) caused_by: BTreeSet<String>,
+    /// The `NAMESPACE/ACCOUNT` of callers that its policies have often denied lately.
+    pub(crate) refused_callers: BTreeSet<String>,
+    pub(crate) problems: Vec<Problem>,
+}
+
+/// A problem in the `status` of a pod that calls a Service or belongs to it.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Problem {
+    /// `NAMESPACE/POD`
+    pub(crate) pod: String,
+    #[serde(flatten)]
+    pub(crate) status: StatusProblem,
+}
+
+/// Why calls fail. When callers disagree, the earlier variant wins, because it is the more specific.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Cause {
+    NoPods,
+    Refused,
+    Overloaded,
+    Unreachable,
+    Timeouts,
+    Slow,
+    /// Also stands for a cause that only a newer controller knows.
+    #[serde(other)]
+    Errors,
+}
