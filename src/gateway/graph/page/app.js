@@ -6,6 +6,7 @@ import { BOX, layout } from './layout.js';
 const SVG = 'http://www.w3.org/2000/svg';
 const POLL = 2000; // Pause between two requests in milliseconds.
 const STALE = 10_000; // Age at which the view no longer counts as live.
+const LAST_BUCKET = 10_000; // The latency histograms end here, so every longer time is reported as this one.
 const MAX_NODES = 100;
 const MAX_ROWS = 100;
 const MAX_CAUSES = 10;
@@ -50,7 +51,7 @@ function morph(old, fresh) {
 const clock = time => new Date(time).toLocaleTimeString('en-GB');
 const short = number => number.toFixed(number > 0 && number < 10 ? 1 : 0);
 const rate = number => number > 0 && number < 0.1 ? '<0.1/s' : `${short(number)}/s`;
-const took = ms => ms == null ? '–' : ms >= 1000 ? `${short(ms / 1000)} s` : `${short(ms)} ms`;
+const took = ms => ms == null ? '–' : ms >= 1000 ? `${ms === LAST_BUCKET ? '≥ ' : ''}${short(ms / 1000)} s` : `${short(ms)} ms`;
 const counted = (count, noun) => `${count} ${noun}${count === 1 ? '' : 's'}`;
 // Rounded down, so that 100 % means that nothing has failed.
 const success = share => share == null ? '–' : `${Math.floor(share * 1000) / 10} %`;
