@@ -65,6 +65,8 @@ have php || missing+=(php-cli)
 /usr/bin/python3 -c 'import flask' 2>/dev/null || missing+=(python3-flask)
 [ -x /usr/share/tomcat10/bin/catalina.sh ] || missing+=(tomcat10-common)
 [ -e /usr/share/java/netty-codec-http2.jar ] || missing+=(libnetty-java)
+# tests/http2 runs its Java servers from source, which needs more than the runtime that Tomcat brings.
+[ "$mode" != --linters ] || have javac || missing+=(default-jdk-headless)
 have etcd || missing+=(etcd-server)
 have etcdctl || missing+=(etcd-client)
 have initdb || compgen -G "/usr/lib/postgresql/*/bin/initdb" >/dev/null || missing+=(postgresql)

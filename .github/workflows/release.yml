@@ -17,6 +17,8 @@ jobs:
       - run: deploy/release/check-tag.sh "$GITHUB_REF_NAME"
       - if: vars.REGISTRY_HOST == ''
         run: echo "set the variable REGISTRY_HOST of this repository" && exit 1
+      - uses: mamba-org/setup-micromamba@v2
+        with: { init-shell: none }
       - run: ci/site.sh target/site
       - uses: actions/upload-artifact@v4
         with: { name: site, path: target/site, if-no-files-found: error }
@@ -31,8 +33,8 @@ jobs:
     container:
       # Its C library is the oldest with which the executables run, and goes into the images.
       image: rust:1.95-bookworm
-      # For buildah.
-      options: --privileged
+      # buildah needs --privileged, and --init reaps the proxy that the test of a package upgrade leaves without a parent.
+      options: --privileged --init
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$PWD"
@@ -69,3 +71,25 @@ jobs:
       - run: >-
           gh release create "$GITHUB_REF_NAME" target/downloads/* --verify-tag --prerelease=${{ contains(github.ref_name, '-') }}
           --notes "See the [changelog]($GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/CHANGELOG.md)."
+
+  # The site shows the latest stable release. It has its own job, so that it can be run again without publishing anything else twice.
+  pages:
+    needs: publish
+    if: ${{ !contains(github.ref_name, '-') }}
+    runs-on: ubuntu-24.04
+    timeout-minutes: 20
+    concurrency: pages
+    permissions:
+      pages: write
+      id-token: write
+    environment:
+      name: github-pages
+      url: ${{ steps.deploy.outputs.page_url }}
+    steps:
+      - uses: actions/download-artifact@v4
+        with: { name: site, path: site }
+      - uses: actions/upload-pages-artifact@v3
+        with: { name: "pages-${{ github.run_attempt }}", path: site }
+      - id: deploy
+        uses: actions/deploy-pages@v4
+        with: { artifact_name: "pages-${{ github.run_attempt }}" }
