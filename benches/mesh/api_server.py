@@ -1,6 +1,6 @@
 """A stand-in for the API server that is enough for the controller: objects in memory, lists in pages, watches and reviews.
 
-A token is `NAMESPACE/POD`.
+A token is `NAMESPACE/POD`, or `viewer` for the account of `edges`.
 """
 
 import base64
@@ -113,6 +113,9 @@ class Handler(BaseHTTPRequestHandler):
 
     def review(self, token: str, audiences: list[str]) -> Json:
         self.server.reviews += 1
+        if token == "viewer":
+            user = {"username": "system:serviceaccount:system:bellwether-gateway-viewer", "uid": "2"}
+            return {"authenticated": True, "audiences": audiences, "user": user}
         namespace, name = token.split("/")
         pod = json.loads(self.server.objects["pods"][namespace, name][1])
         extra = {"authentication.kubernetes.io/pod-name": [name], "authentication.kubernetes.io/pod-uid": [pod["metadata"]["uid"]]}

@@ -2,6 +2,7 @@
 """Measures one controller with many pods and simulated sidecars, and one real sidecar among them. Needs root.
 
     benches/mesh/scale.py target/release
+    benches/mesh/scale.py target/release --view-cost 60
 
 See benches/README.md.
 """
@@ -28,10 +29,13 @@ HERE = Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent / "common")]
 
 import namespaces
+import traffic
 from api_server import ApiServer, Json
 from process import Process
 
 REPLICAS, FOLLOWED, PORT = 10, 10, 8443
+#: Seconds between two queries of the traffic view.
+REFRESH = 3
 
 
 def service_name(number: int) -> tuple[str, str]:
@@ -91,10 +95,11 @@ class Sidecars:
         self.awaited = b"none"
         self.arrivals: dict[str, float] = {}
 
-    async def run(self, token: str, followed: list[str]) -> None:
+    async def run(self, token: str, followed: list[str], report: Json | None) -> None:
         reader, writer = await asyncio.open_connection("127.0.0.1", PORT, ssl=self.tls, server_hostname="bellwether-gateway")
         calls = [{"peer": peer, "port": 8080, "requests": 60} for peer in followed]
         poll: Json = {"request": self.request, "directory": 0, "followed": followed, "wait_seconds": 10, "report": {"calls": calls}}
+        poll["report"] |= {"version": "0.3.0", "traffic": report}
         proof = f"Bearer {token}"
         while True:
             text = json.dumps(poll)
@@ -116,9 +121,18 @@ class Sidecars:
                 self.started += 1
 
 
-def memory(process: Process) -> str:
+def mebibytes(process: Process, key: str) -> float:
     fields = dict(line.split(":") for line in Path(f"/proc/{process.pid}/status").read_text().splitlines())
-    now, most, own = (int(fields[key].split()[0]) / 1024 for key in ["VmRSS", "VmHWM", "RssAnon"])
+    return int(fields[key].split()[0]) / 1024
+
+
+def cpu_seconds(process: Process) -> float:
+    user, system = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
+
+
+def memory(process: Process) -> str:
+    now, most, own = (mebibytes(process, key) for key in ["VmRSS", "VmHWM", "RssAnon"])
     return f"{now:.1f} MiB resident, {own:.1f} of them its own; at most {most:.1f}"
 
 
@@ -154,6 +168,36 @@ async def real_sidecar(binary: str, folder: Path, authority: str, token: str) ->
     return sidecar, pod.inside
 
 
+async def steady_cost(controller: Process, options: argparse.Namespace) -> Json:
+    """The controller's share of a core and its greatest resident memory. With reports, somebody also watches the whole view."""
+    began, used, most, view = time.monotonic(), cpu_seconds(controller), 0.0, b""
+    while time.monotonic() < began + options.view_cost:
+        if options.rows:
+            view = await output("curl", "-skf", "-H", "x-bellwether-token: viewer", f"https://127.0.0.1:{PORT}/v1/mesh/edges")
+        most = max(most, mebibytes(controller, "VmRSS"))
+        await asyncio.sleep(REFRESH)
+    cost = {"cores": (cpu_seconds(controller) - used) / (time.monotonic() - began), "memory": most}
+    if options.rows:
+        calls = json.loads(view)["traffic"]["calls"]
+        if sum(call["requests_per_second"] for call in calls) < 100 * options.rows * options.sidecars:
+            raise RuntimeError("the view lacks calls that the sidecars have reported")
+        print(f"the view has {len(calls)} rows in {len(view) / 2**20:.1f} MiB of JSON")
+    return cost
+
+
+def compare_view_cost(command: list[str]) -> None:
+    """Each run has a new controller, because one that has had reports would keep their memory."""
+    costs = []
+    for name, more in [("without reports", ["--rows", "0"]), ("with reports and a viewer", [])]:
+        with tempfile.NamedTemporaryFile() as result:
+            if status := subprocess.call([*command, *more, "--changes", "0", "--result", result.name]):
+                sys.exit(status)
+            costs.append(cost := json.load(result))
+        print(f"{name}: {cost['memory']:.1f} MiB and {cost['cores']:.3f} cores\n", flush=True)
+    before, after = costs
+    print(f"the view costs {after['memory'] - before['memory']:.1f} MiB and {after['cores'] - before['cores']:.3f} cores more")
+
+
 async def measure(options: argparse.Namespace, folder: Path) -> None:
     services, rng = options.pods // REPLICAS, random.Random(1)
     cluster = Cluster(services)
@@ -179,10 +223,15 @@ async def measure(options: argparse.Namespace, folder: Path) -> None:
         began, tasks = time.monotonic(), [group.create_task(churn())]
         for token in rng.sample(tokens, options.sidecars):
             followed = ["/".join(service_name(number)) for number in [0, *rng.sample(range(1, services), FOLLOWED - 1)]]
-            tasks.append(group.create_task(sidecars.run(token, followed)))
+            # The pods of a workload call the same Services.
+            others = random.Random(token.rpartition("-")[0]).sample(range(1, services), max(options.rows - 1, 0))
+            report = traffic.report(["/".join(service_name(number)) for number in [0, *others]]) if options.rows else None
+            tasks.append(group.create_task(sidecars.run(token, followed, report)))
         while sidecars.started < options.sidecars:
             await asyncio.sleep(0.1)
         print(f"{options.sidecars} sidecars that start at once have certificate and directory after {time.monotonic() - began:.1f} s")
+        if options.result:
+            options.result.write_text(json.dumps(await steady_cost(controller, options)))
         for _ in range(options.changes):
             await asyncio.sleep(2)
             began, address = time.monotonic(), cluster.replace(0)
@@ -206,21 +255,30 @@ def main() -> None:
     parser.add_argument("--pods", type=int, default=10_000)
     parser.add_argument("--sidecars", type=int, default=1_000)
     parser.add_argument("--changes", type=int, default=20, help="of the Service that all follow")
+    parser.add_argument("--rows", type=int, default=FOLLOWED, help="Services in the traffic report of each sidecar; 0 for no reports")
+    parser.add_argument("--view-cost", type=int, default=0, metavar="SECONDS", help="compare the controller without and with reports for so long")
+    parser.add_argument("--result", type=Path, help=argparse.SUPPRESS)
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)
     options = parser.parse_args()
     if not max(options.sidecars, REPLICAS * FOLLOWED) < options.pods <= 50_000:
         parser.error("--pods must be above 100 and above --sidecars, and at most 50000")
+    if not 0 <= options.rows <= min(64, options.pods // REPLICAS):
+        parser.error("--rows must be from 0 to 64, and at most a tenth of --pods")
     if not options.inside:
         os.environ["PATH"] += ":/usr/sbin"
         if os.geteuid() != 0 or not (isolated := namespaces.isolation()):
             sys.exit("scale: this needs root and network namespaces")
-        sys.exit(subprocess.call([*isolated, sys.executable, __file__, *sys.argv[1:], "--inside"]))
+        command = [*isolated, sys.executable, __file__, *sys.argv[1:], "--inside"]
+        if options.view_cost > 0:
+            compare_view_cost(command)
+            return
+        sys.exit(subprocess.call(command))
     namespaces.run("ip", "link", "set", "lo", "up")
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
     with tempfile.TemporaryDirectory(prefix="bellwether-scale-") as folder:
         try:
-            asyncio.run(asyncio.wait_for(measure(options, Path(folder)), 60 + options.pods / 50 + 5 * options.changes))
+            asyncio.run(asyncio.wait_for(measure(options, Path(folder)), 60 + options.pods / 50 + 5 * options.changes + options.view_cost))
         except (TimeoutError, ExceptionGroup) as error:
             sys.exit("\n".join([f"scale: {error!r}", *(log.read_text()[-3000:] for log in Path(folder).glob("*.log"))]))
 

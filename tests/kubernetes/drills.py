@@ -5,6 +5,7 @@ import argparse
 import sys
 from pathlib import Path
 
+from drills_check import deleted_secret, failed_calls, rolling_update
 from drills_lab import CHART_FOLDER, MeshLab
 from drills_leaders import postgres_leader, redis_leader
 from drills_manifests import manifests
@@ -16,6 +17,7 @@ from drills_routes import bad_file, bad_policy, canary, file_routes, gateway, pe
 from drills_stores import nats, redis_cluster, sentinel
 from drills_switchover import shared_epoch, switchover
 from drills_traffic import addresses, unmeshed
+from drills_view import likely_cause, view_figures, view_rights
 from shop import Workloads
 
 QUICK = [admission, identity, bad_file, bad_policy, canary, peers, gateway]
@@ -29,6 +31,12 @@ LONG = [
     refused_routes,
     server_limit,
     leaving,
+    rolling_update,
+    view_figures,
+    likely_cause,
+    view_rights,
+    failed_calls,
+    deleted_secret,
     api_requests,
     manifests,
     nats,

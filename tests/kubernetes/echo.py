@@ -1,8 +1,8 @@
 """An application for pods, which answers with what it has seen. It knows nothing about the mesh.
 
-    serve [grpc]        HTTP on 8080, where /slow takes 3 s and /flaky?KEY gets 500 twice;
+    serve [grpc]        HTTP on 8080, where /slow takes 3 s, /status/CODE gets that status and /flaky?KEY gets 500 twice;
                         the caller's address on 9090; the pod's name by gRPC on 7070
-    grpc TARGET COUNT   prints the answers to that many calls
+    grpc TARGET COUNT   prints the answers to that many calls; with `fail` after it, the errors that they ask for
 """
 
 import collections
@@ -33,7 +33,8 @@ class Http(BaseHTTPRequestHandler):
         headers = {name.lower(): ",".join(self.headers.get_all(name, [])) for name in self.headers}
         body = json.dumps({"backend": socket.gethostname(), "path": self.path, "headers": headers}).encode()
         CALLS[self.path] += 1
-        self.send_response_only(500 if self.path.startswith("/flaky") and CALLS[self.path] <= 2 else 200)
+        status = int(self.path.removeprefix("/status/")) if self.path.startswith("/status/") else 200
+        self.send_response_only(500 if self.path.startswith("/flaky") and CALLS[self.path] <= 2 else status)
         self.send_header("x-echo", "1")
         self.send_header("content-length", str(len(body)))
         self.end_headers()
@@ -53,7 +54,9 @@ def main() -> None:
     match sys.argv[1:]:
         case ["serve", *with_grpc]:
             if with_grpc:
-                handler = grpc.unary_unary_rpc_method_handler(lambda *_: socket.gethostname().encode())
+                handler = grpc.unary_unary_rpc_method_handler(
+                    lambda sent, call: call.abort(grpc.StatusCode.INTERNAL, "as asked") if sent == b"fail" else socket.gethostname().encode()
+                )
                 server = grpc.server(ThreadPoolExecutor(), [grpc.method_handlers_generic_handler("echo.Echo", {"Name": handler})])
                 server.add_insecure_port("0.0.0.0:7070")
                 server.start()
@@ -62,6 +65,9 @@ def main() -> None:
         case ["grpc", target, count]:
             call = grpc.insecure_channel(target).unary_unary("/echo.Echo/Name")
             print(*(call(b"", timeout=30).decode() for _ in range(int(count))))
+        case ["grpc", target, count, "fail"]:
+            call = grpc.insecure_channel(target).unary_unary("/echo.Echo/Name")
+            print(*(call.future(b"fail", timeout=30).code().name for _ in range(int(count))))
         case _:
             sys.exit(__doc__)
 
