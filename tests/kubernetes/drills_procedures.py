@@ -62,7 +62,9 @@ def server_limit(lab: MeshLab) -> None:
     lab.namespace("limited")
     route = {"name": "limit", "workloads": "limited/default", "match": {"port": 8080}, **limit}
     lab.add(manifest("ConfigMap", "limited/bellwether", data={"bellwether.yaml": json.dumps({"routes": [route]})}), service("limited/app", "app"))
-    [server] = lab.start(pod("limited/app"))
+    probed = pod("limited/app")
+    probed["spec"]["containers"][0]["readinessProbe"] = {"httpGet": {"path": "/healthz", "port": 8080}, "periodSeconds": 1, "timeoutSeconds": 5}
+    [server] = lab.start(probed)
     lab.soon("the Service has its pod", lambda: server.address in run("kubectl -n limited get endpoints app"))
     statuses = [caller.request("app.limited").status for caller in map(lab.app, APPS) for _ in range(5)]
-    lab.equal("with a route in the ConfigMap, three callers share one limit", statuses, [200] * 5 + [429] * 10)
+    lab.equal("with a route in the ConfigMap, three callers share one limit, and probes use none of it", statuses, [200] * 5 + [429] * 10)

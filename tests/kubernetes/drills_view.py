@@ -126,7 +126,9 @@ def likely_cause(lab: MeshLab) -> None:
         took = time.monotonic() - began
         lab.check(f"both name ledger and `{cause}` after {took:.0f} s", took <= DEADLINE, check()[1] + browser.text("body"))
         time.sleep(max(0, DEADLINE - took))
-        lab.check("and still do when 30 s have passed", names(cause), check()[1] + browser.text("body"))
+        # A server that is still working through abandoned requests answers nobody, so an overload can turn into timeouts.
+        later = cause.replace("overloaded", "(overloaded|does not respond in time)")
+        lab.check("and still name ledger when 30 s have passed", names(later), check()[1] + browser.text("body"))
         print(run("bellwether-gateway edges -n store"), flush=True)
         browser.resize(1120, "light")
         (ROOT / "target/page").mkdir(parents=True, exist_ok=True)
