@@ -262,6 +262,46 @@ async fn requests_meet_on_a_connection_that_tls_has_chosen_only_when_there_are_m
 }
 
 #[tokio::test]
+async fn a_burst_leaves_as_many_idle_connections_as_with_http_1() {
+    const BURST: usize = 80;
+    let mut authority = Authority::new("ca");
+    let server = tls::server(&authority.issue("server", &["app"]), None, &["h2"]);
+    let acceptor = tokio_rustls::TlsAcceptor::from(server);
+    let (finish, finished) = tokio::sync::watch::channel(false);
+    let endpoint = listen(move |stream| {
+        let accepted = acceptor.accept(stream);
+        let finished = finished.clone();
+        async move {
+            let mut server = h2::server::handshake(accepted.await.ok()?).await.ok()?;
+            loop {
+                let (_, mut respond) = server.accept().await?.ok()?;
+                let mut body = respond.send_response(http::Response::new(()), false).ok()?;
+                let mut finished = finished.clone();
+                tokio::spawn(async move {
+                    finished.changed().await.ok()?;
+                    body.send_data(bytes::Bytes::new(), true).ok()
+                });
+            }
+        }
+    })
+    .await;
+    let proxy = proxy(&(with("", TLS, &[endpoint]) + "runtime: { worker_threads: 1 }\n")).await;
+    let mut clients = Vec::new();
+    for _ in 0..BURST {
+        let mut client = Client::connect(proxy.web()).await;
+        client.send("GET / HTTP/1.1\r\nhost: x\r\n\r\n").await;
+        assert_eq!(client.answer_head().await.0, 200);
+        clients.push(client);
+    }
+    let open = async || proxy.metrics().await.sum("bellwether_upstream_connections", &[]) as usize;
+    assert_eq!(open().await, BURST);
+    finish.send_replace(true);
+    // The endpoint has 64 places, and the worker's first connection needs none.
+    eventually_async("the surplus is closed", || async { open().await <= 65 }).await;
+    assert_eq!(open().await, 65);
+}
+
+#[tokio::test]
 async fn such_a_connection_is_not_used_again_after_a_cancel() {
     for (cluster, expected) in [("", 1), ("    protocol: http2\n", 0)] {
         let proxy = one_worker(cluster).await;

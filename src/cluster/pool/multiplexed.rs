@@ -192,10 +192,7 @@ impl Pool {
             true => MOST_EXCHANGES,
             false => u32::MAX,
         };
-        let mut entry = Multiplexed::new(connection, guard, most_exchanges, self.owner.tools.wheel.recent());
-        // Those of a burst do not stay.
-        entry.is_spare = self.spreads && self.multiplexed.len() >= spare::MOST;
-        entry
+        Multiplexed::new(connection, guard, most_exchanges, self.owner.tools.wheel.recent())
     }
 
     /// True while a request opens a connection for itself, without waiting for others.
@@ -271,7 +268,9 @@ impl Pool {
             .level()
             .idle_timeout(self.retention.get().idle_timeout.unwrap_or(IDLE));
         let silence = Moment::from_nanos(self.endpoint.connections.silence.load(Ordering::Relaxed));
-        let stays = |entry: &mut Multiplexed| {
+        // A worker cannot take the HTTP/2 connections of another, so its first one is never surplus.
+        let mut keeps_one = false;
+        let mut stays = |entry: &mut Multiplexed| {
             // What has dropped one connection has often dropped those of the other workers too.
             if silence > entry.trusted_until {
                 entry.trusted_until = now.plus(TEST_AGAIN);
@@ -288,6 +287,8 @@ impl Pool {
             let is_allowed = if lay < SWEEP {
                 guard.release_place();
                 true
+            } else if self.spreads && keeps_one && self.may_have_surplus() {
+                self.outlasts_trimming(&mut guard, lay)
             } else {
                 self.may_keep(&mut guard)
             };
@@ -295,6 +296,7 @@ impl Pool {
             if !stays {
                 guard.reason = CloseReason::Idle;
             }
+            keeps_one |= stays;
             stays
         };
         let limit = self.retention.get().max_requests;

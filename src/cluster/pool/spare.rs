@@ -15,7 +15,7 @@ use crate::{Cluster, Endpoint};
 /// Time for which a window must stay full.
 const STALL: Duration = Duration::from_millis(250);
 /// Number of connections up to which a pool opens spare ones.
-pub(super) const MOST: usize = 32;
+const MOST: usize = 32;
 /// Time limit for opening one, and the pause after a failure.
 const OPENING: Duration = Duration::from_secs(1);
 const PAUSE: Duration = Duration::from_secs(5);

@@ -1,4 +1,4 @@
-//! The number of idle HTTP/1.1 connections without `max_idle_per_endpoint`.
+//! The number of idle connections without `max_idle_per_endpoint`: those of HTTP/1.1, and those of HTTP/2 that are used like them.
 //!
 //! Every connection returns to its pool, so a steady load opens none. But at servers such as Apache with `prefork` an idle
 //! connection holds a process, while new ones wait in the accept queue. So only [`KEPT`] of an endpoint stay until their timeout.
@@ -10,7 +10,7 @@ use std::time::Duration;
 use bellwether_core::Moment;
 use parking_lot::Mutex;
 
-use super::Pool;
+use super::{OpenConnection, Pool};
 
 /// Well below the 150 processes that Apache has by default.
 const KEPT: usize = 64;
@@ -62,7 +62,7 @@ impl Pool {
         }
     }
 
-    fn may_have_surplus(&self) -> bool {
+    pub(super) fn may_have_surplus(&self) -> bool {
         self.endpoint.connections.open() as usize > KEPT
             && self.idle_limit().is_none()
             && self.owner.login.is_none()
@@ -84,14 +84,16 @@ impl Pool {
         });
     }
 
+    /// True if a connection that has been idle for this long is not surplus, or is not due to be closed yet.
+    pub(super) fn outlasts_trimming(&self, guard: &mut OpenConnection, idle: Duration) -> bool {
+        let unanswered = &self.endpoint.connections.unanswered;
+        idle < PAUSE || guard.keep(KEPT) || (idle < LINGER && !unanswered.make_way())
+    }
+
     /// Closes the surplus that is due. True if more can become due.
     fn trim(&self, now: Moment) -> bool {
-        let unanswered = &self.endpoint.connections.unanswered;
         self.idle.with(|idle| {
-            idle.retain_mut(|entry| {
-                let lay = now.since(entry.since);
-                lay < PAUSE || entry.guard.keep(KEPT) || (lay < LINGER && !unanswered.make_way())
-            });
+            idle.retain_mut(|entry| self.outlasts_trimming(&mut entry.guard, now.since(entry.since)));
             idle.iter().any(|entry| !entry.guard.is_kept())
         })
     }
