@@ -401,7 +401,10 @@ impl Orders {
                 WorkerOrder::Deliver(queue, file, inbox) => deliver_copies(&self.worker, queue, file, inbox),
                 WorkerOrder::ChangeStores(settings) => change_stores(&self.worker, settings),
                 WorkerOrder::Sweep => self.sweep(),
-                WorkerOrder::Review => self.worker.reviews.begin(),
+                WorkerOrder::Review => {
+                    self.worker.release_old_snapshots();
+                    self.worker.reviews.begin();
+                }
                 WorkerOrder::CloseIdle(count) => self.close_idle(count),
                 WorkerOrder::ReturnMemory(resident) => {
                     tokio::task::spawn_local(super::scratch::return_free_pages(resident));
@@ -540,6 +543,7 @@ impl Orders {
             .values()
             .for_each(|running| drop(running.accepting.look()));
         self.quic.values().for_each(|accepting| drop(accepting.look()));
+        self.worker.release_old_snapshots();
         let world = self.worker.reader.current();
         let known: std::collections::HashSet<(u64, u64)> = world
             .clusters

@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bellwether_core::{Moment, Prng};
 
 use crate::leader::lease::LeaderLeases;
+use crate::listen::followed::FollowedListeners;
 use bellwether_cluster::Cluster;
 use bellwether_cluster::outliers::EventContext;
 use bellwether_cluster::pool::Pools;
@@ -65,6 +66,12 @@ impl Worker {
         wall
     }
 
+    /// Makes open connections, streams and tunnels give up their snapshots. To be called after a new one has been published.
+    pub fn release_old_snapshots(&self) {
+        self.reviews.listeners.release(&self.reader.current());
+        self.reviews.replacement.take().begin();
+    }
+
     /// A cluster as the present snapshot has it.
     pub(crate) fn cluster_now(&self, name: &str) -> Option<Arc<Cluster>> {
         self.reader.current().cluster_named(name).cloned()
@@ -88,18 +95,29 @@ impl Worker {
     }
 }
 
-/// Signal to all permits of a worker that rules have changed.
+/// Tells the open connections and streams of a worker about changes of the configuration.
 #[derive(Debug, Default)]
-pub struct Reviews(RefCell<Rc<Drain>>);
+pub struct Reviews {
+    /// Signal to all permits that rules have changed.
+    rules: RefCell<Rc<Drain>>,
+    /// Signal that the snapshot has been replaced, which a change of endpoints does too.
+    replacement: RefCell<Rc<Drain>>,
+    pub(crate) listeners: FollowedListeners,
+}
 
 impl Reviews {
     /// Makes every permit check itself, also those of connections on which nothing moves.
     pub fn begin(&self) {
-        self.0.take().begin();
+        self.rules.take().begin();
     }
 
     /// Waits for the next signal, which comes as the start of a drain.
     pub(super) fn join(&self) -> DrainMember {
-        self.0.borrow().join()
+        self.rules.borrow().join()
+    }
+
+    /// Waits for the next [`Worker::release_old_snapshots`] in the same way.
+    pub(super) fn join_replacement(&self) -> DrainMember {
+        self.replacement.borrow().join()
     }
 }

@@ -37,6 +37,7 @@ mod traces;
 pub mod transaction;
 pub mod unchanged;
 pub mod unrouted;
+mod without_routes;
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;

@@ -3,7 +3,7 @@
 
 use std::any::Any;
 use std::net::{IpAddr, Ipv4Addr};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, OnceLock};
 
 use super::caller_rules::CallerRules;
 use super::destination::DestinationRoutes;
@@ -36,6 +36,8 @@ pub struct ListenerOptions {
     pub destination_clusters: Option<Arc<super::DestinationClusters>>,
     /// Value of `accept_from`; none if any address may connect.
     pub accept_from: Option<Arc<AllowedNetworks>>,
+    /// The result of [`Listener::without_routes`], which all connections share.
+    pub(crate) without_routes: OnceLock<Arc<Listener>>,
 }
 
 impl Listener {
@@ -78,6 +80,8 @@ impl Listener {
         fn part<T: Any + Send + Sync>(part: Option<&Arc<T>>) -> Option<Arc<dyn Any + Send + Sync>> {
             Some(Arc::clone(part?) as _)
         }
+        // The options may have been copied from another listener.
+        options.without_routes.take();
         if options.restricted_spellings.is_none() {
             options.restricted_spellings = self.spellings_set_by_program(&options);
         }

@@ -22,6 +22,7 @@ use crate::files::body::FileBody;
 use crate::forward::attempt_guard::AttemptGuard;
 use crate::forward::late_upload;
 use crate::request::cx::RequestCx;
+use crate::request::release::ReleaseSignal;
 use bellwether_cluster::exchange::Exchange;
 use bellwether_core::blame::LEAST_PATIENCE;
 use bellwether_message::compression::BodyEncoder;
@@ -74,6 +75,7 @@ pub(crate) struct Streaming {
     stall: Option<Timer>,
     /// Frames that were read before the response was passed on; see [`Streaming::peek`] and [`Streaming::gather`].
     ahead: VecDeque<NextFrame>,
+    release: ReleaseSignal,
 }
 
 /// Next frame of a response; none at its end.
@@ -118,6 +120,7 @@ impl Streaming {
             verdict: None,
             stall: None,
             ahead: VecDeque::new(),
+            release: ReleaseSignal::default(),
         }
     }
 
@@ -576,9 +579,12 @@ impl Body {
                 let (reason, what) = why_broken(request, &error);
                 Poll::Ready(Some(self.fail(reason, what)))
             }
-            Poll::Pending => streaming
-                .poll_limit(request, task)
-                .map(|limit| Some(self.time_out(limit))),
+            Poll::Pending => {
+                streaming.release.poll(request, task);
+                streaming
+                    .poll_limit(request, task)
+                    .map(|limit| Some(self.time_out(limit)))
+            }
         }
     }
 
@@ -749,6 +755,9 @@ impl Content for Body {
     }
 
     fn poll_overdue(&mut self, task: &mut Context<'_>) -> Poll<()> {
+        if let Some(request) = &mut self.cx {
+            request.release_if_replaced();
+        }
         match (&mut self.kind, &mut self.cx) {
             (BodyKind::Compressed(compressed), _) => compressed.inner.poll_overdue(task),
             (BodyKind::GrpcWeb(web), _) => web.inner.poll_overdue(task),

@@ -17,7 +17,8 @@ use crate::forward::attempt_guard::AttemptGuard;
 use crate::forward::body::Body;
 use crate::forward::request_head::UpstreamRequest;
 use crate::leader::tie::Tie;
-use crate::request::cx::{RequestCx, RequestPermit};
+use crate::request::cx::RequestCx;
+use crate::request::release::ReleaseSignal;
 use crate::worker::Worker;
 use bellwether_cluster::exchange::{Checkout, Exchange};
 use bellwether_headers::Headers;
@@ -214,21 +215,21 @@ impl TunnelObserver for UpgradeObserver {
 
 /// Also ends a tunnel when its permission is withdrawn.
 struct PermittedTunnel<'a> {
-    permit: Option<Box<RequestPermit>>,
-    cx: &'a RequestCx,
+    cx: &'a mut RequestCx,
+    release: ReleaseSignal,
     observer: &'a mut UpgradeObserver,
 }
 
 impl TunnelObserver for PermittedTunnel<'_> {
     fn wish(&mut self, task: &mut Context<'_>) -> TunnelDecision {
-        if self
-            .permit
-            .as_mut()
-            .is_some_and(|permit| permit.is_withdrawn(self.cx, task))
-        {
-            self.observer.reason = Some(Reason::Denied);
-            return TunnelDecision::End;
+        if let Some(mut permit) = self.cx.permit.take() {
+            if permit.is_withdrawn(self.cx, task) {
+                self.observer.reason = Some(Reason::Denied);
+                return TunnelDecision::End;
+            }
+            self.cx.permit = Some(permit);
         }
+        self.release.poll(self.cx, task);
         self.observer.wish(task)
     }
 
@@ -278,12 +279,13 @@ pub(crate) fn reply(
                 reason: None,
             };
             let mut permitted = PermittedTunnel {
-                permit: cx.permit.take(),
-                cx: &cx,
+                cx: &mut cx,
+                release: ReleaseSignal::default(),
                 observer: &mut observer,
             };
             let (carried, ended) =
                 tunnel::copy(&mut client, &mut endpoint, &wheel, idle, &mut permitted).await;
+            drop(permitted);
             cx.record.bytes_out = carried.down;
             match (observer.reason, ended) {
                 (Some(reason), _) => cx.end(reason),

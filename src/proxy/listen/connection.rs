@@ -120,7 +120,7 @@ impl CountedConnection {
         listener.metrics.connection_opened(worker.id);
         Self {
             worker: Rc::clone(worker),
-            listener: Arc::clone(listener),
+            listener: listener.without_routes(),
         }
     }
 }

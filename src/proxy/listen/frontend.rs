@@ -1,6 +1,5 @@
 //! The HTTP service of one connection, which gives each request the current snapshot.
 
-use std::cell::RefCell;
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -11,10 +10,12 @@ use bytes::Bytes;
 use http::{Response, Version};
 
 use super::ListenerCounts;
+use super::followed::{FollowedListener, ViewCache};
 use crate::callers::HttpCaller;
 use crate::forward::body::Body;
+use crate::forward::login::ConnectionLogins;
 use crate::request::permit::ConnectionPermit;
-use crate::request::view::ConnectionView;
+use crate::request::view::{ConnectionView, Extent};
 use crate::request::{record, steps};
 use crate::worker::Worker;
 use bellwether_message::forwarded::Trust;
@@ -32,8 +33,11 @@ pub struct Frontend {
     peer: Rc<PeerInfo>,
     counts: Arc<ListenerCounts>,
     pub(super) is_http2: bool,
-    /// The last snapshot that had the listener, and the connection's view of it.
-    seen: RefCell<(World, Rc<ConnectionView>)>,
+    listener: Rc<FollowedListener>,
+    cache: Rc<ViewCache>,
+    logins: Rc<ConnectionLogins>,
+    role: Option<Rc<MeshConnection>>,
+    caller: Option<Rc<HttpCaller>>,
 }
 
 impl Frontend {
@@ -47,57 +51,57 @@ impl Frontend {
         role: Option<Rc<MeshConnection>>,
         counts: Arc<ListenerCounts>,
     ) -> (Self, Box<ConnectionPermit>) {
-        let client = peer
-            .client()
-            .map_or(IpAddr::from([127, 0, 0, 1]), |address| address.ip());
         let peer = Rc::new(peer);
         let permit = ConnectionPermit::new(&worker, Arc::clone(&listener), Rc::clone(&peer), false);
         let caller = HttpCaller::new(&worker, &listener, &peer, role.as_deref());
-        let view = ConnectionView::new(
-            &world,
-            listener,
-            &peer,
-            client,
-            Arc::clone(&counts),
-            Rc::default(),
+        let frontend = Self {
+            listener: worker.reviews.listeners.follow(world, listener),
+            worker,
+            peer,
+            counts,
+            is_http2: false,
+            cache: Rc::default(),
+            logins: Rc::default(),
             role,
-        );
-        let seen = RefCell::new((world, Rc::new(ConnectionView { caller, ..view })));
-        (
-            Self {
-                worker,
-                peer,
-                counts,
-                is_http2: false,
-                seen,
-            },
-            permit,
-        )
+            caller,
+        };
+        (frontend, permit)
     }
 
     /// Returns the current snapshot. A connection whose listener has left the configuration keeps the last one that had it.
     fn view(&self) -> Rc<ConnectionView> {
         let current = self.worker.reader.current();
-        let (world, view) = &mut *self.seen.borrow_mut();
-        if (!Rc::ptr_eq(world, &current) || view.own_services.as_ref().is_some_and(|own| own.have_changed()))
-            && let Some(listener) = view.listener().and_then(|before| current.successor(before))
+        if let Some((world, view)) = &*self.cache.borrow()
+            && Rc::ptr_eq(world, &current)
+            && view.own_services.as_ref().is_none_or(|own| !own.have_changed())
         {
-            let next = ConnectionView::new(
-                &current,
-                Arc::clone(listener),
-                &self.peer,
-                view.client,
-                Arc::clone(&self.counts),
-                Rc::clone(&view.logins),
-                view.role.clone(),
-            );
-            *view = Rc::new(ConnectionView {
-                caller: view.caller.clone(),
-                ..next
-            });
-            *world = current;
+            return Rc::clone(view);
         }
-        Rc::clone(view)
+        self.new_view(current)
+    }
+
+    #[inline(never)]
+    fn new_view(&self, current: World) -> Rc<ConnectionView> {
+        let (world, listener) = self.listener.update(&current);
+        let client = (self.peer.client()).map_or(IpAddr::from([127, 0, 0, 1]), |address| address.ip());
+        let view = ConnectionView::new(
+            &world,
+            listener,
+            &self.peer,
+            client,
+            Arc::clone(&self.counts),
+            Rc::clone(&self.logins),
+            self.role.clone(),
+        );
+        let view = Rc::new(ConnectionView {
+            caller: self.caller.clone(),
+            extent: Extent::Followed {
+                version: self.worker.reader.version(),
+            },
+            ..view
+        });
+        self.listener.fill(&self.cache, current, Rc::clone(&view));
+        view
     }
 }
 
@@ -128,13 +132,13 @@ impl Service for Frontend {
     }
 
     fn leaves_when_announced(&self) -> bool {
-        let (_, view) = &*self.seen.borrow();
+        let view = self.view();
         view.listener()
             .is_some_and(|listener| listener.inbound_mesh().is_some())
     }
 
     fn announces_keep_alive(&self) -> bool {
-        let (_, view) = &*self.seen.borrow();
+        let view = self.view();
         // A captured caller without TLS has no sidecar, and is to see the application's response.
         view.listener().is_some_and(|listener| {
             listener.names_peer && (listener.capture.is_none() || self.peer.tls.is_some())
@@ -142,7 +146,7 @@ impl Service for Frontend {
     }
 
     fn report_stream_limit(&self, limit: u32) {
-        let (_, view) = &*self.seen.borrow();
+        let view = self.view();
         if let Some(listener) = view.listener() {
             let full = FullConnection::new(view.client, limit, self.worker.tools.wheel.now());
             listener.metrics.note_full_connection(full);
@@ -150,15 +154,15 @@ impl Service for Frontend {
     }
 
     fn takes_backslashes(&self) -> bool {
-        let (_, view) = &*self.seen.borrow();
+        let view = self.view();
         view.listener().is_some_and(|listener| listener.capture.is_some())
     }
 
     fn is_shared(&self) -> bool {
-        self.seen.borrow().1.hop.trust() == Trust::Trusted
+        self.view().hop.trust() == Trust::Trusted
     }
 
     fn is_trusted(&self) -> bool {
-        self.seen.borrow().1.hop.trust() != Trust::Untrusted
+        self.view().hop.trust() != Trust::Untrusted
     }
 }

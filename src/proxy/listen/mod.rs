@@ -5,6 +5,7 @@
 
 mod capture;
 pub mod connection;
+pub(crate) mod followed;
 pub(crate) mod frontend;
 pub mod listener;
 mod mesh;

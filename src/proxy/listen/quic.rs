@@ -210,6 +210,7 @@ impl QuicTask {
             Arc::make_mut(&mut settings).max_age = Some(end);
         }
         let listener = Arc::clone(&self.target.listener);
+        self.target.listener = listener.without_routes();
         let (service, mut permit) = Frontend::new(worker, world, listener, peer, None, place.crowd());
         let drain = &self.target.drain;
         let mut serving = pin!(http3::server::serve(

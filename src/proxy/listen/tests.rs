@@ -24,8 +24,8 @@ use bellwether_config::read::ConfigReader as Files;
 use bellwether_net::clock::Clock;
 use bellwether_net::{Io, PeerInfo, memory};
 use bellwether_remote::fleet::link::FleetLink;
-use bellwether_snapshot::StateStore;
 use bellwether_snapshot::cell::{Cell as SnapshotCell, SnapshotReader};
+use bellwether_snapshot::{Snapshot, StateStore};
 use bellwether_telemetry::{
     AccessLog, AccessOutput, Events, Recorder, RecorderSettings, Sink, Vitals, WorkerId,
 };
@@ -71,6 +71,9 @@ struct World {
     tools: Toolbox,
     accepting: Rc<Accepting>,
     recorder: Arc<Recorder>,
+    cell: Arc<SnapshotCell>,
+    registry: StateStore,
+    config: String,
     endpoints: Vec<Rc<UnixListener>>,
     clients: Cell<u8>,
     _folder: TempDir,
@@ -91,14 +94,10 @@ impl World {
         let bind = |path| Rc::new(UnixListener::bind(path).expect("a socket"));
         let endpoints = paths.iter().map(bind).collect();
         let config = config(&paths, listener, route, cluster);
-        let document = Files::new()
-            .read_bytes("bellwether.yaml", config.as_bytes())
-            .unwrap_or_else(|wrong| panic!("{config}\n{wrong:?}"));
         let recorder = Arc::new(Recorder::new(RecorderSettings::default()));
         let registry = StateStore::new(Arc::clone(&recorder), Clock::start());
-        let mut diagnostics = document.diagnostics.clone();
-        let compiled = compile(&document, &registry, 1, &mut diagnostics).expect("valid");
-        let snapshot = Arc::new(compiled.snapshot);
+        let snapshot = compiled(&config, &registry, 1);
+        let cell = Arc::new(SnapshotCell::new(Arc::clone(&snapshot)));
         let sink = Sink::open(AccessOutput::Stderr).expect("it is open");
         let log = AccessLog::start(sink, recorder.process()).expect("a thread");
         let id = WorkerId::new(0);
@@ -107,7 +106,7 @@ impl World {
             tools: tools.clone(),
             pools: Pools::new(tools.clone(), id),
             rng: RefCell::new(Prng::new(1)),
-            reader: SnapshotReader::new(Arc::new(SnapshotCell::new(Arc::clone(&snapshot)))),
+            reader: SnapshotReader::new(Arc::clone(&cell)),
             log: log.writer(id),
             metrics: recorder.process(),
             events: Arc::new(Events::default()),
@@ -131,10 +130,38 @@ impl World {
                 give_away: Rc::new(|_, io, peer| Some((io, peer))),
             }),
             recorder,
+            cell,
+            registry,
+            config,
             endpoints,
             clients: Cell::new(0),
             _folder: folder,
         }
+    }
+
+    /// Publishes the first configuration with one replacement. Returns true if that frees the previous snapshot and its listener.
+    async fn reload(&self, from: &str, to: &str) -> bool {
+        let snapshot = Arc::downgrade(&self.cell.load());
+        let listener = Arc::downgrade(&self.cell.load().listeners[0]);
+        let config = self.config.replace(from, to);
+        self.cell
+            .store(compiled(&config, &self.registry, self.cell.version() + 1));
+        drop(self.accepting.look());
+        self.accepting.worker.release_old_snapshots();
+        self.accepting.worker.reviews.begin();
+        sleep(secs(1)).await;
+        snapshot.strong_count() + listener.strong_count() == 0
+    }
+
+    /// Sends a GET with these headers, and returns the sides of the client and the endpoint.
+    async fn begin(&self, headers: &str) -> (Raw, Raw) {
+        let mut client = self.connect();
+        client
+            .send(format!("GET / HTTP/1.1\r\nhost: x\r\n{headers}\r\n"))
+            .await;
+        let mut endpoint = self.accept().await;
+        assert!(endpoint.receive().await.0.starts_with("GET"));
+        (client, endpoint)
     }
 
     /// A connection from a client address that was not used before, as long as there are unused ones.
@@ -239,6 +266,15 @@ impl World {
             0
         );
     }
+}
+
+fn compiled(config: &str, registry: &StateStore, generation: u64) -> Arc<Snapshot> {
+    let document = Files::new()
+        .read_bytes("bellwether.yaml", config.as_bytes())
+        .unwrap_or_else(|wrong| panic!("{config}\n{wrong:?}"));
+    let mut diagnostics = document.diagnostics.clone();
+    let compiled = compile(&document, registry, generation, &mut diagnostics).expect("valid");
+    Arc::new(compiled.snapshot)
 }
 
 fn config(endpoints: &[PathBuf], listener: &str, route: &str, cluster: &str) -> String {
@@ -658,5 +694,73 @@ fn a_stream_that_tries_an_endpoint_brings_it_back_while_it_lasts() {
         sleep(secs(10)).await;
         assert!(ask(10).await >= 4, "it has its turns again");
         assert!(!watching.receive_for(secs(1)).await.1, "and the stream goes on");
+    });
+}
+
+const STREAM: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n2\r\nho\r\n";
+
+#[test]
+fn streams_and_tunnels_release_their_snapshot_and_still_lose_their_permission() {
+    const UPGRADE: &str = "connection: upgrade\r\nupgrade: websocket\r\n";
+    run(|tools| async move {
+        let switched = format!("HTTP/1.1 101 Switching Protocols\r\n{UPGRADE}\r\n");
+        let by_allow = "    allow: { client_ip: [192.0.2.0/24] }\n";
+        let by_match = "    match: { client_ip: [192.0.2.0/24] }\n";
+        for (route, headers, response) in [
+            (by_allow, "", STREAM),
+            (by_allow, UPGRADE, &switched),
+            (by_match, UPGRADE, &switched),
+        ] {
+            let world = World::new(&tools, "", route, "");
+            let (mut client, mut endpoint) = world.begin(headers).await;
+            endpoint.send(response).await;
+            assert!(client.receive().await.0.starts_with(&response[..12]));
+            for network in ["192.0.2.0/25", "192.0.2.0/26"] {
+                assert!(world.reload("192.0.2.0/24", network).await, "{response}");
+                endpoint.send("4\r\nmore\r\n").await;
+                assert_eq!(client.receive().await, ("4\r\nmore\r\n".to_owned(), false));
+            }
+            world.reload("192.0.2.0/24", "203.0.113.0/24").await;
+            assert!(client.receive_for(secs(30)).await.1, "{route}{response}");
+            assert_eq!(
+                world.count("bellwether_request_rejections_total{route=\"r\"", "denied"),
+                1
+            );
+        }
+    });
+}
+
+#[test]
+fn a_request_keeps_its_snapshot_only_until_its_response_begins() {
+    run(|tools| async move {
+        let world = World::new(&tools, "", "", "");
+        let first = Arc::downgrade(&world.cell.load());
+        let (mut client, mut endpoint) = world.begin("").await;
+        assert!(!world.reload("name: r", "name: s").await);
+        endpoint.send(STREAM).await;
+        assert!(client.receive().await.0.ends_with("ho\r\n"));
+        assert_eq!(first.strong_count(), 0);
+    });
+}
+
+#[test]
+fn an_idle_connection_releases_its_snapshot_and_outlives_its_listener() {
+    run(|tools| async move {
+        const GET: &str = "GET / HTTP/1.1\r\nhost: x\r\n\r\n";
+        let world = World::new(&tools, "", "", "");
+        let respond = async |status: u16| {
+            world
+                .reload(
+                    "cluster: app",
+                    &format!("direct_response: {{ status: {status} }}"),
+                )
+                .await
+        };
+        respond(201).await;
+        let mut client = world.connect();
+        assert!(client.ask(GET).await.starts_with("HTTP/1.1 201"));
+        assert!(respond(202).await);
+        assert!(!world.reload("127.0.0.1:0", "127.0.0.2:0").await);
+        assert!(client.ask(GET).await.starts_with("HTTP/1.1 202"));
     });
 }

@@ -3,7 +3,7 @@
 //! The context travels with the response to the end of its body. Dropping it writes the log line and updates the metrics
 //! ([`crate::request::record`]), so a cancelled request is recorded like any other.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
@@ -21,6 +21,7 @@ use http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 
 use crate::edge::edge_request::EdgeRequest;
 use crate::leader::tie::Tie;
+use crate::request::permit::OriginalRouting;
 use crate::request::permit::schedule::ReviewSchedule;
 use crate::request::trace::RequestTrace;
 use crate::request::view::ConnectionView;
@@ -95,7 +96,8 @@ pub(crate) struct UpstreamState {
     pub(crate) began: Moment,
     pub(crate) is_fallback: bool,
     pub(crate) cluster: Option<ClusterId>,
-    /// The cluster in a later snapshot, if the request has waited and an endpoint has joined meanwhile.
+    /// The cluster in a later snapshot, if the request has waited and an endpoint has joined meanwhile. It also holds the
+    /// cluster of a response that has released its snapshot.
     pub(crate) later_cluster: Option<Arc<Cluster>>,
     /// Place under the limit of the cluster.
     pub(crate) seat: Option<ClusterSeat>,
@@ -148,6 +150,7 @@ pub(crate) struct RequestPermit {
     pub(crate) admitted_by: Option<usize>,
     /// For each further route whose `allow` the request has passed, its index in the snapshot and that of the entry.
     pub(crate) further_admissions: Vec<(u32, usize)>,
+    pub(crate) routing: OnceCell<Box<OriginalRouting>>,
     pub(crate) schedule: ReviewSchedule,
     /// Time before which a withdrawal does not end the request.
     pub(crate) spared_until: Moment,

@@ -16,6 +16,7 @@ mod passed;
 pub mod permit;
 pub(crate) mod record;
 pub(crate) mod refusal;
+pub(crate) mod release;
 pub(crate) mod spans;
 pub(crate) mod steps;
 pub(crate) mod subrequest;

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use http::{Response, StatusCode};
 use http_body::Body as _;
 
-use super::view::{ConnectionView, RequestSource};
+use super::view::{ConnectionView, Extent, RequestSource};
 use crate::forward::body::Body;
 use crate::forward::login::ConnectionLogins;
 use crate::worker::Worker;
@@ -69,6 +69,7 @@ impl Subrequest {
     pub(crate) fn send(self, worker: &Rc<Worker>, snapshot: &Arc<Snapshot>) -> LocalFuture<Reply<Body>> {
         let view = ConnectionView {
             snapshot: Arc::clone(snapshot),
+            extent: Extent::Whole,
             source: RequestSource::Proxy(self.sender, self.route),
             hop: Hop::new(self.client, Scheme::Http, 0, Trust::Trusted),
             client: self.client,

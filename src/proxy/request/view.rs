@@ -34,6 +34,7 @@ pub(crate) const PROBE_ROUTE: u32 = u32::MAX - 2;
 #[derive(Debug)]
 pub(crate) struct ConnectionView {
     pub(crate) snapshot: Arc<Snapshot>,
+    pub(crate) extent: Extent,
     pub(crate) source: RequestSource,
     pub(crate) hop: Hop,
     pub(crate) client: IpAddr,
@@ -55,6 +56,17 @@ pub(crate) struct ConnectionView {
     pub(crate) last_host: RefCell<Option<TextValue>>,
     /// Here, so that it is forgotten when a reload changes the keys.
     pub(crate) last_token: RefCell<LastToken>,
+}
+
+/// How much of its configuration a view holds.
+#[derive(Debug)]
+pub(crate) enum Extent {
+    /// All of it, for as long as the view lives. This suits subrequests, whose senders hold the snapshot anyway.
+    Whole,
+    /// All of it, until the snapshot with this version is replaced.
+    Followed { version: u64 },
+    /// Only the routes of one response, with their former indices; see [`super::release`].
+    Routes(Box<[(u32, Arc<Route>)]>),
 }
 
 /// Sender of a request.
@@ -106,6 +118,7 @@ impl ConnectionView {
         let facts = listener.facts_of(peer);
         Self {
             own_services,
+            extent: Extent::Whole,
             caller: None,
             client_cert: extras::client_cert(&listener, &facts),
             facts,
@@ -122,6 +135,30 @@ impl ConnectionView {
             logins,
             role,
         }
+    }
+
+    /// A copy that holds only these routes and no cluster; none for a subrequest.
+    pub(super) fn narrowed(&self, routes: impl Iterator<Item = u32>) -> Option<Self> {
+        let RequestSource::Listener(listener, counts) = &self.source else {
+            return None;
+        };
+        let routes = routes.filter_map(|index| Some((index, Arc::clone(self.route(index)?))));
+        Some(Self {
+            snapshot: Arc::new(self.snapshot.without_routes()),
+            extent: Extent::Routes(routes.collect()),
+            source: RequestSource::Listener(listener.without_routes(), Arc::clone(counts)),
+            hop: self.hop.clone(),
+            client: self.client,
+            facts: self.facts.clone(),
+            client_cert: self.client_cert.clone(),
+            logins: Rc::clone(&self.logins),
+            role: self.role.clone(),
+            caller: self.caller.clone(),
+            own_services: None,
+            has_extras: self.has_extras,
+            last_host: RefCell::default(),
+            last_token: RefCell::default(),
+        })
     }
 
     /// Listener of the connection; none for a subrequest.
@@ -156,13 +193,18 @@ impl ConnectionView {
     pub(crate) fn route(&self, index: u32) -> Option<&Arc<Route>> {
         match (self.snapshot.routes.get(index as usize), &self.source) {
             (None, RequestSource::Proxy(_, route)) => Some(route),
-            (None, RequestSource::Listener(listener, _)) => self.route_of_capture(listener, index),
+            (None, RequestSource::Listener(listener, _)) => self.route_outside_snapshot(listener, index),
             (found, _) => found,
         }
     }
 
     #[cold]
-    fn route_of_capture<'a>(&'a self, listener: &'a Listener, index: u32) -> Option<&'a Arc<Route>> {
+    fn route_outside_snapshot<'a>(&'a self, listener: &'a Listener, index: u32) -> Option<&'a Arc<Route>> {
+        if let Extent::Routes(routes) = &self.extent {
+            return routes
+                .iter()
+                .find_map(|(own, route)| (*own == index).then_some(route));
+        }
         match index {
             CALLED_ROUTE => self.snapshot.called.as_ref()?.route.as_ref(),
             PROBE_ROUTE => Some(&listener.inbound_mesh()?.probe_route),

@@ -86,9 +86,11 @@ pub async fn serve(
 ) -> Option<Box<RouteRefusal>> {
     let mut client = Leg::new(io, &[]);
     let cut = worker.cut_off.join();
-    let mut permit = ConnectionPermit::new(&worker, Arc::clone(&listener), Rc::new(peer.clone()), true);
+    // Only the permit needs the routes, and it follows reloads.
+    let without_routes = listener.without_routes();
+    let mut permit = ConnectionPermit::new(&worker, listener, Rc::new(peer.clone()), true);
     permit.named.clone_from(&named);
-    let mut cx = ConnectionCx::new(worker, listener, tcp, peer);
+    let mut cx = ConnectionCx::new(worker, without_routes, tcp, peer);
     cx.named = named;
     if !cx.tcp.allow.admit_indexed(cx.client_ip) {
         cx.reason = Some(Reason::Denied);

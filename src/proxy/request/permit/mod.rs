@@ -8,3 +8,4 @@ mod request;
 pub(crate) mod schedule;
 
 pub use connection::{ConnectionPermit, RouteRefusal, Withdrawal};
+pub(crate) use request::OriginalRouting;

@@ -4,8 +4,9 @@
 //! signature and the approval of a login service hold as long as the rule that has checked them is still there. Only
 //! keys from a file are tried again, because they are a part of the configuration.
 
+use std::cell::OnceCell;
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Context;
 use std::time::Duration;
 
@@ -27,6 +28,29 @@ use bellwether_snapshot::{Action, Listener, Route, Snapshot};
 /// Time for which a request outlives its token in any case, so that a short response is not cut.
 const GRACE: Duration = Duration::from_secs(10);
 
+/// What later checks need to know about the configuration that admitted a request, so that they can do without its snapshot.
+#[derive(Debug)]
+pub(crate) struct OriginalRouting {
+    /// Only compared, to tell whether the listener is still in force.
+    listener: Weak<Listener>,
+    found: Found,
+    /// Names of the clusters of the request's route.
+    clusters: Vec<Arc<str>>,
+    /// Routes that covered the request without being its route.
+    further_routes: Vec<Arc<Route>>,
+}
+
+/// The result of routing the kept parts of a request in its original configuration.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Found {
+    Nothing,
+    /// Its own route, which matches any client.
+    OwnRoute,
+    /// Its own route, which matches by address or certificate.
+    OwnRouteByClient,
+    OtherRoute,
+}
+
 impl RequestPermit {
     #[inline(never)]
     pub(crate) fn new(entered: &Entered, headers: &Headers, admitted_by: Option<usize>) -> Box<Self> {
@@ -42,6 +66,7 @@ impl RequestPermit {
             headers,
             admitted_by,
             further_admissions: Vec::new(),
+            routing: OnceCell::new(),
             schedule: ReviewSchedule::default(),
             spared_until: bellwether_core::Moment::ZERO,
         })
@@ -80,6 +105,61 @@ impl RequestPermit {
         self.spared_until = now.plus(Duration::from_millis(250));
     }
 
+    /// Takes what it needs from the request's snapshot, which is about to be released.
+    pub(crate) fn remember_routing(&self, cx: &RequestCx) {
+        if let Some(listener) = cx.view.listener() {
+            self.original(cx, listener);
+        }
+    }
+
+    fn original(&self, cx: &RequestCx, listener: &Arc<Listener>) -> &OriginalRouting {
+        self.routing.get_or_init(|| {
+            let snapshot = &cx.view.snapshot;
+            let reads_client = |index| {
+                let conditions = listener.table.settings(index);
+                conditions.is_some_and(|own| !own.client_ip.is_empty() || own.reads_peer())
+            };
+            Box::new(OriginalRouting {
+                listener: Arc::downgrade(listener),
+                found: match self.find(cx, listener, snapshot, cx.client_ip) {
+                    None => Found::Nothing,
+                    Some((_, route)) if Some(route) != cx.route => Found::OtherRoute,
+                    Some((index, _)) if reads_client(index) => Found::OwnRouteByClient,
+                    Some(_) => Found::OwnRoute,
+                },
+                clusters: cx
+                    .route()
+                    .map(|own| cluster_names(own, snapshot))
+                    .unwrap_or_default(),
+                further_routes: self.further_routes(cx, listener, snapshot),
+            })
+        })
+    }
+
+    /// Routes the request, and returns the index of the route in the listener's table and in the snapshot.
+    fn find(
+        &self,
+        cx: &RequestCx,
+        listener: &Listener,
+        snapshot: &Snapshot,
+        client: IpAddr,
+    ) -> Option<(usize, u32)> {
+        let resolved = listener.resolve(snapshot, &self.view(cx, client), cx.uri.path());
+        let index = resolved.ok()?.index?;
+        Some((index, *listener.routes.get(index)?))
+    }
+
+    fn further_routes(&self, cx: &RequestCx, listener: &Listener, snapshot: &Snapshot) -> Vec<Arc<Route>> {
+        let view = self.view(cx, cx.client_ip);
+        let Ok((_, Some(spelling))) = listener.resolve_with_spelling(snapshot, &view, cx.uri.path()) else {
+            return Vec::new();
+        };
+        let indices = spelling.further_routes().iter();
+        indices
+            .filter_map(|index| snapshot.routes.get(*index as usize).cloned())
+            .collect()
+    }
+
     fn token(&self) -> Option<BearerToken<'_>> {
         BearerToken::parse(list::credentials(&self.headers, "bearer")?)
     }
@@ -106,10 +186,14 @@ impl RequestPermit {
             return true;
         };
         let world = cx.worker.reader.current();
+        let admitting = self
+            .routing
+            .get()
+            .map_or(Arc::as_ptr(before), |original| original.listener.as_ptr());
         let Some(listener) = &world
             .successor(before)
             .map(|listener| listener.for_destination(cx.peer.local.ip()))
-            .filter(|listener| !Arc::ptr_eq(listener, before))
+            .filter(|listener| Arc::as_ptr(listener) != admitting)
         else {
             return admits(own, cx.client_ip);
         };
@@ -123,14 +207,8 @@ impl RequestPermit {
         {
             return false;
         }
-        let find = |listener: &Listener, snapshot: &Snapshot, client| {
-            let index = listener
-                .resolve(snapshot, &self.view(cx, client), cx.uri.path())
-                .ok()?
-                .index?;
-            Some((index, *listener.routes.get(index)?))
-        };
-        let is_blocklisted = find(listener, &world, client).is_some_and(|(index, route)| {
+        let found = self.find(cx, listener, &world, client);
+        let is_blocklisted = found.is_some_and(|(index, route)| {
             let by_address = (listener.table.settings(index)).is_some_and(|own| !own.client_ip.is_empty());
             by_address
                 && world
@@ -141,45 +219,32 @@ impl RequestPermit {
         if is_blocklisted {
             return false;
         }
-        let index = find(before, &cx.view.snapshot, cx.client_ip);
-        let was_unrouted = index.is_none() && passed.is_none() && before.capture.is_some();
-        let index = index.and_then(|(index, route)| (Some(route) == cx.route).then_some(index));
-        let by_request =
-            || find(listener, &world, client).and_then(|(_, route)| world.routes.get(route as usize));
-        let route = match index {
-            Some(_) => by_request(),
-            None if was_unrouted => by_request(),
+        let original = self.original(cx, before);
+        let by_request = || found.and_then(|(_, route)| world.routes.get(route as usize));
+        let route = match original.found {
+            Found::OwnRoute | Found::OwnRouteByClient => by_request(),
+            Found::Nothing if passed.is_none() && before.capture.is_some() => by_request(),
             // The route was found by something that is not kept, such as a header of one hop.
             // An automatic name may belong to another route by now.
-            None if *own.name == format!("route-{}", cx.route.map_or(0, |index| index + 1))
-                && passed.is_some() =>
+            Found::Nothing | Found::OtherRoute
+                if *own.name == format!("route-{}", cx.route.map_or(0, |index| index + 1))
+                    && passed.is_some() =>
             {
                 None
             }
-            None => world.routes.iter().find(|route| route.name == own.name),
+            Found::Nothing | Found::OtherRoute => world.routes.iter().find(|route| route.name == own.name),
         };
         // A reload that merely removes an open route withdraws nothing.
-        let conditions = index.and_then(|index| before.table.settings(index));
-        let was_open = passed.is_none()
-            && conditions
-                .is_none_or(|conditions| conditions.client_ip.is_empty() && !conditions.reads_peer());
+        let was_open = passed.is_none() && original.found != Found::OwnRouteByClient;
         // An open route to another service, such as a catch-all, says nothing about this one.
-        let names = |route: &Route, snapshot: &Snapshot| -> Vec<Arc<str>> {
-            let clusters = route.action.clusters();
-            clusters
-                .iter()
-                .filter_map(|id| Some(Arc::clone(&snapshot.cluster(*id)?.name)))
-                .collect()
-        };
         let takes_over = |route: &Route| {
-            let served = names(own, &cx.view.snapshot);
-            let serves = names(route, &world);
+            let serves = cluster_names(route, &world);
             // The destination of a captured connection is no cluster of the snapshot.
             let keeps_destination = serves.is_empty() && listener.capture.is_some();
             matches!(route.action, Action::Forward(_))
                 && (rules_of(route).is_some()
                     || keeps_destination
-                    || serves.iter().any(|name| served.contains(name)))
+                    || serves.iter().any(|name| original.clusters.contains(name)))
         };
         let shuts_out = |route: &Route| refuses(route) && listener.table.reads_peer();
         route.is_none_or(|route| admits(route, client) && !shuts_out(route))
@@ -194,14 +259,13 @@ impl RequestPermit {
         let world = cx.worker.reader.current();
         let successor =
             (world.successor(before)).map(|listener| listener.for_destination(cx.peer.local.ip()));
-        let (listener, snapshot): (&Listener, &Snapshot) = match &successor {
-            Some(listener) => (listener, &world),
-            None => (before, &cx.view.snapshot),
+        let further_routes = match &successor {
+            Some(listener) => &self.further_routes(cx, listener, &world),
+            None => &self.original(cx, before).further_routes,
         };
-        let view = self.view(cx, cx.client_ip);
-        let Ok((_, Some(spelling))) = listener.resolve_with_spelling(snapshot, &view, cx.uri.path()) else {
+        if further_routes.is_empty() {
             return true;
-        };
+        }
         let admissions =
             (cx.route.zip(self.admitted_by).into_iter()).chain(self.further_admissions.iter().copied());
         let passed = admissions.map(|(route, entry)| rules_of(cx.view.route(route)?)?.get(entry));
@@ -210,8 +274,9 @@ impl RequestPermit {
             rule.admits_indexed(cx.client_ip, cx.view.facts.peer.as_deref())
                 && passed.iter().any(|passed| self.meets(rule, *passed, since_epoch))
         };
-        (spelling.further_routes().iter())
-            .filter_map(|index| rules_of(snapshot.routes.get(*index as usize)?))
+        further_routes
+            .iter()
+            .filter_map(|route| rules_of(route))
             .all(|rules| rules.iter().any(admits))
     }
 
@@ -259,6 +324,12 @@ impl RequestPermit {
         });
         has_password && has_token && is_approved
     }
+}
+
+fn cluster_names(route: &Route, snapshot: &Snapshot) -> Vec<Arc<str>> {
+    let ids = route.action.clusters().iter();
+    ids.filter_map(|id| Some(Arc::clone(&snapshot.cluster(*id)?.name)))
+        .collect()
 }
 
 fn rules_of(route: &Route) -> Option<&[AccessRule]> {

@@ -1,0 +1,72 @@
+//! Copies of a snapshot and a listener that leave out everything whose size depends on the number of routes and clusters.
+//!
+//! A connection can outlive many configurations. If each kept the one with which it began, memory would grow with the product
+//! of connections and routes. These copies are for logging and counting what has been routed already.
+//!
+//! Invariant: no request is routed or authorised by such a copy, because it lacks the rules.
+
+use std::sync::Arc;
+
+use super::{Listener, ListenerOptions, Snapshot};
+
+impl Snapshot {
+    /// The settings that a response still needs once it has its route and its cluster.
+    #[must_use]
+    pub fn without_routes(&self) -> Self {
+        Self {
+            listeners: Box::default(),
+            routes: Arc::default(),
+            origins: Arc::default(),
+            clusters: Box::default(),
+            cluster_ids: Arc::default(),
+            services: Arc::default(),
+            fleet: None,
+            transactions: None,
+            replication: None,
+            raft: None,
+            generation: self.generation,
+            hash: Arc::clone(&self.hash),
+            mask: Arc::clone(&self.mask),
+            called: self.called.clone(),
+            overload: self.overload,
+            session_keys: Arc::clone(&self.session_keys),
+            unrouted: Arc::clone(&self.unrouted),
+            tracing: self.tracing.clone(),
+            access_log: self.access_log.clone(),
+            access_fields: Arc::clone(&self.access_fields),
+        }
+    }
+}
+
+impl Listener {
+    /// The name, limits and metrics of this listener, without its routes and access rules.
+    pub fn without_routes(&self) -> Arc<Self> {
+        let copy = || {
+            let options = ListenerOptions {
+                postgres: self.options().postgres.clone(),
+                captured_postgres: self.options().captured_postgres.clone(),
+                ..ListenerOptions::default()
+            };
+            let listener = Self {
+                table: self.table.with_routes(Vec::new()),
+                routes: Box::default(),
+                loose_guards: Box::default(),
+                passed: Box::default(),
+                sni: None,
+                name: Arc::clone(&self.name),
+                address: self.address.clone(),
+                tcp: self.tcp.clone(),
+                capture: self.capture.clone(),
+                http1: self.http1.clone(),
+                http2: self.http2.clone(),
+                http3: self.http3.clone(),
+                tls: self.tls.clone(),
+                trusted: self.trusted.clone(),
+                metrics: Arc::clone(&self.metrics),
+                ..*self
+            };
+            Arc::new(listener.with_options(options))
+        };
+        Arc::clone(self.options().without_routes.get_or_init(copy))
+    }
+}
