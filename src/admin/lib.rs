@@ -43,6 +43,7 @@ mod postgres;
 mod probes;
 mod problem;
 mod readiness;
+mod scrape;
 mod seats;
 mod security;
 mod serve;

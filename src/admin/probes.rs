@@ -8,14 +8,13 @@ use axum::extract::{RawQuery, Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use http::{HeaderMap, HeaderValue, StatusCode, header};
+use http::{HeaderValue, StatusCode, header};
 use serde::Serialize;
 
 use super::context::AdminContext;
 use super::paths::{self, LIVEZ, READYZ, STARTUPZ};
 use super::problem;
 use super::security::AdminToken;
-use bellwether_message::compression::{BodyEncoder, ContentCoding};
 use bellwether_message::fail;
 use bellwether_net::PeerInfo;
 
@@ -54,7 +53,7 @@ pub(super) fn routes(metrics_path: &str) -> Router<Arc<AdminContext>> {
         .route(LIVEZ, get(livez))
         .route(READYZ, get(readyz))
         .route(STARTUPZ, get(startupz))
-        .route(paths::metrics_path(metrics_path), get(metrics))
+        .route(paths::metrics_path(metrics_path), get(super::scrape::metrics))
 }
 
 /// Responds with 200 as long as the control runtime works. Hanging workers are visible by their lag instead, because a
@@ -114,68 +113,10 @@ async fn startupz(State(context): State<Arc<AdminContext>>) -> Response {
     problem::json(status, "application/json", &start)
 }
 
-async fn metrics(State(context): State<Arc<AdminContext>>, request: HeaderMap) -> Response {
-    let coding = ContentCoding::accepted(&(&request).into());
-    // Rendering many series takes milliseconds and reads /proc, so it must not block the control runtime.
-    let scraped = tokio::task::spawn_blocking(move || scrape(context.metrics(), coding));
-    (scraped.await)
-        .unwrap_or_else(|_| problem::Problem::new(500, "the metrics could not be rendered").into_response())
-}
-
-/// Response with these metrics, compressed if the scraper accepts that and an encoder is free.
-fn scrape(rendered: String, coding: Option<ContentCoding>) -> Response {
-    const TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
-    let compressed = coding.and_then(|coding| {
-        let mut encoder = BodyEncoder::new(coding)?;
-        encoder.input().write_all(rendered.as_bytes()).ok()?;
-        encoder.finish().ok()?;
-        let headers = [
-            (header::CONTENT_ENCODING, coding.name()),
-            (header::VARY, "accept-encoding"),
-        ];
-        Some((headers, encoder.output()))
-    });
-    match compressed {
-        Some(compressed) => text(compressed, TYPE),
-        None => text(rendered, TYPE),
-    }
-}
-
-fn text(text: impl IntoResponse, content_type: &'static str) -> Response {
+pub(super) fn text(text: impl IntoResponse, content_type: &'static str) -> Response {
     let mut response = text.into_response();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
     response
-}
-
-#[cfg(test)]
-mod tests {
-    use std::io::Read as _;
-
-    use http_body_util::BodyExt as _;
-
-    use super::*;
-
-    #[tokio::test]
-    async fn a_compressed_scrape_has_the_same_series() {
-        let series: String = (0..10_000)
-            .map(|route| format!("requests{{route=\"{route}\"}} 0\n"))
-            .collect();
-        let (head, body) = scrape(series.clone(), Some(ContentCoding::Gzip)).into_parts();
-        assert_eq!(head.headers["content-encoding"], "gzip");
-        assert_eq!(head.headers["vary"], "accept-encoding");
-        assert_eq!(
-            head.headers["content-type"],
-            "text/plain; version=0.0.4; charset=utf-8"
-        );
-        let body = body.collect().await.unwrap().to_bytes();
-        assert!(body.len() < series.len() / 5);
-        let mut unpacked = String::new();
-        flate2::read::GzDecoder::new(&body[..])
-            .read_to_string(&mut unpacked)
-            .unwrap();
-        assert_eq!(unpacked, series);
-        assert!(!scrape(series, None).headers().contains_key("content-encoding"));
-    }
 }

@@ -38,6 +38,10 @@ const QUIET: Duration = Duration::from_secs(60);
 /// Interval at which the permission of an open connection is checked.
 const REVIEW: Duration = Duration::from_secs(1);
 
+/// Marks a response that ends by itself although its length is unknown, so that it does not count as a stream.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Finite;
+
 /// Serves until cancelled. Then it finishes the responses that are being sent, for two seconds at most.
 ///
 /// Connections follow the current TLS settings and tokens of `rules`; without any they are plain and open.
@@ -182,7 +186,8 @@ impl AdminClient {
         let mut request = request.map(axum::body::Body::new);
         request.extensions_mut().insert(self.peer.clone());
         let Ok(response) = router.oneshot(request).await;
-        let is_stream = response.body().size_hint().exact().is_none();
+        let is_stream =
+            response.body().size_hint().exact().is_none() && response.extensions().get::<Finite>().is_none();
         self.seat.mark_used(is_stream);
         *self.stream_token.lock() = is_stream.then_some(token);
         Ok(response)

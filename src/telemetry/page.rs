@@ -7,6 +7,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt::{Display, Write as _};
+use std::ops::Range;
 
 use metrics::{Key, Label as KeyLabel, Level as LogLevel, Metadata, Recorder as _};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
@@ -18,8 +19,22 @@ use super::zeros::ShownZeros;
 
 const METADATA: Metadata<'static> = Metadata::new("bellwether", LogLevel::INFO, None);
 
+/// What happens to the series that a handle reports; see [`super::stream`].
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Pass {
+    /// All are written.
+    All,
+    /// Those of the exporter are written. For the others, it is only noted that the subject with this index has their family.
+    Survey(usize),
+    /// Only those of the metric with this index are written.
+    Family(usize),
+}
+
 /// A scrape being collected.
 pub(crate) struct Scrape {
+    pub(crate) pass: Pass,
+    /// For each metric, the subjects from the first to the last that the survey has found to have it.
+    surveyed: Vec<Range<usize>>,
     /// Zeros to write for the current handle.
     pub(crate) zeros: ShownZeros,
     /// True if the subject of the current handle is gone. Nothing updates its state, so its gauges are left out.
@@ -39,6 +54,8 @@ impl Scrape {
             builder = builder.add_global_label(name, twice_escaped(value));
         }
         Self {
+            pass: Pass::All,
+            surveyed: names::all().map(|_| 0..0).collect(),
             zeros: ShownZeros::All,
             is_removed: false,
             exporter: builder.build_recorder(),
@@ -48,8 +65,26 @@ impl Scrape {
         }
     }
 
+    /// True if this pass is for another metric, so that the values of this one need not be read.
+    pub(crate) const fn skips(&self, metric: &Metric) -> bool {
+        matches!(self.pass, Pass::Family(index) if index != metric.index)
+    }
+
+    /// During the survey, notes that the current subject has a series of this metric, and returns true.
+    fn defer(&mut self, metric: &Metric) -> bool {
+        let Pass::Survey(subject) = self.pass else {
+            return false;
+        };
+        let subjects = &mut self.surveyed[metric.index];
+        if subjects.end == 0 {
+            subjects.start = subject;
+        }
+        subjects.end = subject + 1;
+        true
+    }
+
     pub(crate) fn counter(&mut self, metric: &'static Metric, values: &[&str], value: u64) {
-        if value == 0 && !self.zeros.includes(metric, values) {
+        if self.skips(metric) || (value == 0 && !self.zeros.includes(metric, values)) {
             return;
         }
         match exporter_key(metric, values) {
@@ -66,6 +101,9 @@ impl Scrape {
 
     /// Writes a gauge that counts running work, which can outlast its subject.
     fn level(&mut self, metric: &'static Metric, values: &[&str], value: f64) {
+        if self.skips(metric) {
+            return;
+        }
         if value == 0.0 && (self.is_removed || !self.zeros.includes(metric, values)) {
             return;
         }
@@ -88,7 +126,9 @@ impl Scrape {
         blocks: &Sharded<B>,
         cells: impl Fn(&B) -> &C,
     ) {
-        C::export(self, metric, values, blocks, &cells);
+        if !self.skips(metric) {
+            C::export(self, metric, values, blocks, &cells);
+        }
     }
 
     /// Writes a histogram, with seconds converted from the nanoseconds of the cells.
@@ -100,6 +140,9 @@ impl Scrape {
         sum: &HistogramSum,
     ) {
         if sum.buckets.iter().all(|count| *count == 0) && !self.zeros.includes(metric, values) {
+            return;
+        }
+        if self.skips(metric) || self.defer(metric) {
             return;
         }
         let unit = match metric.unit {
@@ -126,6 +169,9 @@ impl Scrape {
     }
 
     fn line(&mut self, metric: &Metric, suffix: &str, values: &[&str], value: &dyn Display) {
+        if self.defer(metric) {
+            return;
+        }
         let text = &mut self.samples[metric.index];
         text.extend([metric.name, suffix, "{"]);
         push_labels(text, &self.constant, metric, values);
@@ -136,8 +182,23 @@ impl Scrape {
         _ = writeln!(text, " {value}");
     }
 
-    /// Text of the scrape.
-    pub(crate) fn finish(mut self) -> String {
+    /// Size of the lines that have been written and not taken.
+    pub(crate) fn buffered(&self) -> usize {
+        self.samples.iter().map(String::len).sum()
+    }
+
+    /// The lines of a metric that have been written and not taken.
+    pub(crate) fn lines_of(&mut self, metric: &Metric) -> &mut String {
+        &mut self.samples[metric.index]
+    }
+
+    /// Takes the next subject whose lines of this metric are still to be written.
+    pub(crate) fn next_surveyed(&mut self, metric: &Metric) -> Option<usize> {
+        self.surveyed[metric.index].next()
+    }
+
+    /// Adds the series of the exporter to the lines of their metrics.
+    pub(crate) fn render_exporter(&mut self) {
         let exported = self.exporter.handle().render();
         let mut lines: Vec<&str> = exported.lines().collect();
         lines.sort_unstable();
@@ -147,17 +208,6 @@ impl Scrape {
                 self.samples[*index].extend([line, "\n"]);
             }
         }
-        let mut text = String::with_capacity(self.samples.iter().map(|samples| samples.len() + 300).sum());
-        for metric in names::all() {
-            // Taken, so that a large scrape is not in memory twice.
-            let samples = std::mem::take(&mut self.samples[metric.index]);
-            if samples.is_empty() {
-                continue;
-            }
-            let (name, help, kind) = (metric.name, metric.help.replace('\\', "\\\\"), metric.kind.word());
-            _ = write!(text, "# HELP {name} {help}\n# TYPE {name} {kind}\n{samples}");
-        }
-        text
     }
 }
 
@@ -231,7 +281,8 @@ fn exporter_key(metric: &'static Metric, values: &[&str]) -> Option<Key> {
     let grows = metric
         .labels
         .iter()
-        .any(|label| matches!(*label, "route" | "cluster"));
+        .any(|label| matches!(*label, "route" | "cluster"))
+        || metric.labels == names::CONCURRENCY_LIMIT.labels;
     if grows && can_repeat.iter().all(|other| other.index != metric.index) {
         return None;
     }

@@ -25,6 +25,7 @@ use super::handles::{
 };
 use super::page::Scrape;
 use super::process::ProcessUsage;
+use super::stream::{ScrapeStream, Subject};
 use super::zeros::{ShownZeros, Zeros};
 
 /// Settings of a [`Recorder`].
@@ -104,14 +105,14 @@ struct KnownHandle<H> {
 
 /// The recorder's own reference to a handle. Scrapes share it, so that they do not count as users of the handle.
 #[derive(Debug)]
-struct Registered<H> {
+pub(crate) struct Registered<H> {
     handle: Arc<H>,
     // Ordering: Relaxed; it only chooses what is shown.
     is_removed: AtomicBool,
 }
 
 impl<H> Registered<H> {
-    fn is_removed(&self) -> bool {
+    pub(crate) fn is_removed(&self) -> bool {
         self.is_removed.load(Ordering::Relaxed)
     }
 }
@@ -257,41 +258,44 @@ impl RoutingHandles {
         }
     }
 
-    fn write(&self, scrape: &mut Scrape) {
+    /// The handles in the order of a scrape, each with the zeros that it shows.
+    fn subjects(&self) -> Vec<(Subject, ShownZeros)> {
         let zeros = self.zeros;
         let used = self.routes.iter().filter(|route| route.cells.is_used());
         let used_routes: HashSet<_> = used.map(|route| &route.name).collect();
         let used = self.clusters.iter().filter(|cluster| cluster.cells.is_used());
         let used_clusters: HashSet<_> = used.map(|cluster| &cluster.name).collect();
+        let mut subjects = Vec::new();
+        let mut add = |subject, is_used| subjects.push((subject, zeros.of_handle(is_used)));
         for route in &self.routes {
-            scrape.is_removed = route.is_removed();
-            scrape.zeros = zeros.of_handle(route.cells.is_used());
-            scrape.route(route);
+            add(Subject::Route(Arc::clone(route)), route.cells.is_used());
         }
         for breaker in &self.breakers {
-            scrape.is_removed = breaker.is_removed();
             let is_used = used_routes.contains(&breaker.route) || used_clusters.contains(&breaker.cluster);
-            scrape.zeros = zeros.of_handle(is_used || breaker.cells.is_used());
-            scrape.breaker(breaker);
+            add(
+                Subject::Breaker(Arc::clone(breaker)),
+                is_used || breaker.cells.is_used(),
+            );
         }
         for rate in &self.rates {
-            scrape.zeros = zeros.of_handle(used_routes.contains(&rate.route));
-            rate.cells.export(scrape, &[&rate.route, &rate.policy]);
+            add(Subject::Rate(Arc::clone(rate)), used_routes.contains(&rate.route));
         }
         for cluster in &self.clusters {
-            scrape.is_removed = cluster.is_removed();
-            scrape.zeros = zeros.of_handle(cluster.cells.is_used());
-            scrape.cluster(cluster);
-            scrape.zeros = zeros.of_handle(cluster.cells.is_used() || cluster.is_watched());
-            scrape.cluster_state(cluster);
+            add(Subject::Cluster(Arc::clone(cluster)), cluster.cells.is_used());
+        }
+        for cluster in &self.clusters {
+            add(
+                Subject::ClusterState(Arc::clone(cluster)),
+                cluster.cells.is_used() || cluster.is_watched(),
+            );
         }
         for endpoint in &self.endpoints {
-            scrape.is_removed = endpoint.is_removed();
-            scrape.zeros = zeros.of_handle(used_clusters.contains(&endpoint.cluster));
-            scrape.endpoint(endpoint);
+            add(
+                Subject::Endpoint(Arc::clone(endpoint)),
+                used_clusters.contains(&endpoint.cluster),
+            );
         }
-        scrape.zeros = ShownZeros::All;
-        scrape.is_removed = false;
+        subjects
     }
 }
 
@@ -458,6 +462,11 @@ impl Recorder {
     /// Takes time for each series and reads `/proc`, but neither waits for a worker nor makes one wait. The first
     /// call also calibrates the exporter's clock, which may take up to 0.2 s of one thread.
     pub fn render(&self) -> String {
+        self.stream(usize::MAX).collect()
+    }
+
+    /// The same text in chunks of about `chunk_size` bytes. The stream holds no lock, so it may be read at any pace.
+    pub fn stream(&self, chunk_size: usize) -> ScrapeStream {
         self.retire(Instant::now());
         let known = self.known.lock();
         let listeners = handles(&known.listeners);
@@ -487,7 +496,6 @@ impl Recorder {
             }
         }
         scrape.route(&self.unrouted);
-        routing.write(&mut scrape);
         scrape.folded(folded);
         self.process.callers.export(&mut scrape);
         scrape.transactions(&self.process.transactions);
@@ -496,11 +504,11 @@ impl Recorder {
         if let Some(usage) = ProcessUsage::read() {
             scrape.usage(&usage);
         }
-        scrape.finish()
+        ScrapeStream::new(scrape, routing.subjects(), chunk_size)
     }
 
     /// Ends the gauges of all that has left the configuration or discovery. That cannot wait until a handle is unused,
-    /// because an open connection can hold an old configuration for hours.
+    /// because an open connection can hold its route and its cluster for hours.
     pub fn set_current(&self, current: &CurrentHandles) {
         let mut known = self.known.lock();
         current.mark(&mut known.listeners);

@@ -21,15 +21,20 @@ use super::zeros::ShownZeros;
 impl Scrape {
     pub(crate) fn route(&mut self, route: &RouteMetrics) {
         let name = &*route.name;
-        for (code, outcome, count) in
-            codes(&mut route.cells.blocks().flat_map(|b| [&b.requests, &b.lost_requests]))
-        {
-            self.counter(names::REQUESTS, &[name, &code, outcome], count);
+        if !self.skips(names::REQUESTS) {
+            for (code, outcome, count) in
+                codes(&mut route.cells.blocks().flat_map(|b| [&b.requests, &b.lost_requests]))
+            {
+                self.counter(names::REQUESTS, &[name, &code, outcome], count);
+            }
         }
         route.cells.export(self, &[name]);
         if self.zeros == ShownZeros::All || route.policies.is_used() {
             route.policies.export(self, &[name]);
             self.consistency(route);
+            if self.skips(names::GRPC_ERRORS) {
+                return;
+            }
             for status in 1..=16 {
                 let count = route.policies.sum(|b| &b.grpc_errors[status]);
                 if count > 0 {
@@ -108,8 +113,10 @@ impl Scrape {
 
     pub(crate) fn cluster(&mut self, cluster: &ClusterMetrics) {
         let name = &*cluster.name;
-        for (code, outcome, count) in codes(&mut cluster.cells.blocks().map(|b| &b.attempts)) {
-            self.counter(names::UPSTREAM_ATTEMPTS, &[name, outcome, &code], count);
+        if !self.skips(names::UPSTREAM_ATTEMPTS) {
+            for (code, outcome, count) in codes(&mut cluster.cells.blocks().map(|b| &b.attempts)) {
+                self.counter(names::UPSTREAM_ATTEMPTS, &[name, outcome, &code], count);
+            }
         }
         cluster.cells.export(self, &[name]);
     }

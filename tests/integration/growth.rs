@@ -1,6 +1,6 @@
 //! Many routes with a cluster each: what they cost, and what is kept small by doing it later or together.
 
-use crate::support::client::get;
+use crate::support::client::{Client, get};
 use crate::support::eventually_async;
 use crate::support::proxy::{Start, proxy, with};
 use crate::support::upstream::Upstream;
@@ -189,4 +189,29 @@ async fn a_cluster_that_a_reload_keeps_continues_its_round() {
         proxy.reload(&config(seconds)).await;
     }
     assert_eq!(upstreams.each_ref().map(Upstream::requests), [1, 1, 1]);
+}
+
+#[tokio::test]
+async fn scrapers_that_stop_reading_block_neither_a_reload_nor_another_scrape() {
+    let upstream = Upstream::named("a");
+    let config = |routes| {
+        many(routes, &format!("endpoints: [{}]", upstream.address()))
+            + "telemetry: { metrics: { zeros: all } }\n"
+    };
+    let proxy = proxy(&config(400)).await;
+    let mut slow = Client::connect(proxy.admin()).await;
+    let mut vanishing = Client::connect(proxy.admin()).await;
+    for scraper in [&mut slow, &mut vanishing] {
+        scraper
+            .send("GET /metrics HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n")
+            .await;
+        assert_eq!(scraper.answer_head().await.0, 200);
+    }
+    proxy.write(&config(401));
+    assert_eq!(proxy.admin_post("/api/v1/reload", "").await.status, 200);
+    drop(vanishing);
+    assert!(proxy.admin_get("/metrics").await.text().contains("\"c400\""));
+    let rest = String::from_utf8(slow.until_closed().await).unwrap();
+    assert!(rest.contains("\"c399\"") && !rest.contains("\"c400\""));
+    assert!(rest.ends_with("\r\n0\r\n\r\n"));
 }
