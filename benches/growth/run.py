@@ -27,6 +27,8 @@ from process import Process, free_ports
 
 REPEATS = 5
 IDLE_SECONDS = 3
+#: Longer than the ten seconds for which the status follows a route after its last request.
+SETTLE_SECONDS = 20
 PATIENCE_SECONDS = 300
 ADMIN_HEADERS = {"x-bellwether-admin": "1", "content-type": "application/json"}
 MATCHES = {"path": "path_prefix: /s{0}", "host": "host: s{0}.example.com"}
@@ -119,7 +121,7 @@ class Proxy:
         return times(statistics.median(walls), statistics.median(cpus))
 
     def idle(self) -> str:
-        time.sleep(1)
+        time.sleep(SETTLE_SECONDS)
         before = self.cpu()
         time.sleep(IDLE_SECONDS)
         return f"{100 * (self.cpu() - before) / IDLE_SECONDS:.1f}"

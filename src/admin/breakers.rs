@@ -258,6 +258,8 @@ pub(super) async fn order(
         .lock()
         .insert(Arc::clone(&active_breaker.name), (reason.clone(), now.plus(ttl)));
     let change = active_breaker.breaker.force(force, now.plus(ttl), now);
+    // The order has to expire and to show in the status, even if none of the breaker's routes has traffic.
+    crate::agenda::wake_all(&snapshot);
     if let Some(change) = change {
         tracing::warn!(breaker = %active_breaker.name, state = change.to.name(), ttl = ?ttl, reason, "an operator set a breaker");
         active_breaker.changed(WorkerId::CONTROL, &context.events, snapshot.generation, &change);

@@ -10,6 +10,7 @@
 //! Invariants: a request that changes something is refused if it could come from a web page; no response contains a
 //! secret; everything that is kept per operator (connections, streams, overrides) has a limit.
 
+mod agenda;
 mod breakers;
 mod command;
 mod content;
@@ -59,6 +60,7 @@ mod transactions;
 use std::sync::Arc;
 
 /// Type of the router that responds to operators.
+pub use agenda::Agenda;
 pub use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::middleware;

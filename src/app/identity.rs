@@ -22,12 +22,12 @@ use super::reload::watch_options;
 use super::supervisor::{Supervisor, seconds_since_epoch};
 use super::svid_relay::SvidRelay;
 use super::watch::{FileWatch, WatchOptions};
-use bellwether_admin::{AdminContext, Awaited, Readiness};
+use bellwether_admin::{AdminContext, Agenda, Awaited, Readiness};
 use bellwether_config::Profile;
 use bellwether_net::Address;
 use bellwether_net::tls::{CertificateFacts, IdentityFiles, IdentitySource, Svid, WorkloadIdentity};
 use bellwether_remote::workload_api::{AgentError, SvidStream};
-use bellwether_snapshot::{Direction, Snapshot};
+use bellwether_snapshot::Direction;
 
 impl Supervisor {
     /// Gets the SVID of a previous process. To be called just before the listeners accept.
@@ -67,7 +67,7 @@ impl Supervisor {
     /// is no reason to withhold the other sites.
     pub(super) fn await_renewals(&mut self) {
         let expired = match self.plan.profile {
-            Profile::Sidecar => expired_identities(&self.cell.load()),
+            Profile::Sidecar => expired_identities(&self.admin.agenda()),
             Profile::Edge => Vec::new(),
         };
         let require = |facts: &CertificateFacts| {
@@ -82,10 +82,11 @@ impl Supervisor {
 }
 
 /// Expired certificates without which an inbound listener has none for mutual TLS, and expired SVIDs of clusters.
-fn expired_identities(snapshot: &Snapshot) -> Vec<CertificateFacts> {
+fn expired_identities(agenda: &Agenda) -> Vec<CertificateFacts> {
     let now = seconds_since_epoch().cast_signed();
     let has_expired = |facts: &CertificateFacts| facts.not_after < now;
-    let inbound = snapshot
+    let inbound = agenda
+        .snapshot()
         .listeners
         .iter()
         .filter(|listener| listener.direction == Direction::Inbound);
@@ -95,10 +96,7 @@ fn expired_identities(snapshot: &Snapshot) -> Vec<CertificateFacts> {
         let first = all.first().filter(|_| all.iter().all(has_expired))?;
         (first.id.is_some() || tls.settings().client_auth.is_some()).then(|| first.clone())
     });
-    let of_clusters = snapshot
-        .clusters
-        .iter()
-        .filter_map(|cluster| cluster.tls.as_ref()?.identity());
+    let of_clusters = agenda.client_certificates().map(|(facts, _)| facts);
     of_listeners
         .chain(of_clusters.filter(|facts| facts.id.is_some() && has_expired(facts)))
         .collect()

@@ -258,12 +258,14 @@ impl Supervisor {
                     let is_sidecar = self.plan.profile == bellwether_config::Profile::Sidecar || self.plan.mesh.is_some();
                     self.admin.readiness.limit_patience(is_sidecar, self.admin.started.elapsed().unwrap_or_default());
                     let mut rng = self.rng.split();
-                    upkeep(&snapshot, self.event_cx(), &mut rng);
+                    let agenda = self.admin.agenda();
+                    upkeep(&agenda, self.event_cx(), &mut rng);
                     let control_cx = self.control_cx();
-                    for cluster in &snapshot.clusters {
+                    for cluster in agenda.clusters() {
                         self.count_endpoints(cluster);
                         test_connects::test_connect(cluster, &control_cx);
                     }
+                    self.admin.finish_upkeep();
                 }
                 _ = sweep.tick() => {
                     self.registry.sweep(self.clock.now());

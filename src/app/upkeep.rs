@@ -4,20 +4,21 @@
 
 use bellwether_core::Prng;
 
+use bellwether_admin::Agenda;
 use bellwether_cluster::outliers::EventContext;
-use bellwether_snapshot::Snapshot;
 
-/// Performs the periodic work for a snapshot. To be called about once per second.
-pub(super) fn upkeep(snapshot: &Snapshot, event_cx: EventContext<'_>, rng: &mut Prng) {
+/// Performs the periodic work for the routes and clusters that need it. To be called about once per second.
+pub(super) fn upkeep(agenda: &Agenda, event_cx: EventContext<'_>, rng: &mut Prng) {
     let EventContext {
         worker, events, now, ..
     } = event_cx;
-    for active_breaker in snapshot.routes.iter().flat_map(|route| route.breakers.iter()) {
+    let snapshot = agenda.snapshot();
+    for active_breaker in agenda.routes().flat_map(|route| route.breakers.iter()) {
         if let Some(change) = active_breaker.breaker.tick(&active_breaker.settings, now, rng) {
             active_breaker.changed(worker, events, snapshot.generation, &change);
         }
     }
-    for cluster in &snapshot.clusters {
+    for cluster in agenda.clusters() {
         cluster.metrics.show_concurrency(cluster.adaptive_readings());
         cluster.metrics.overload.show(cluster.overload_report(now));
         cluster.sweep(event_cx, rng);
@@ -30,9 +31,10 @@ pub(super) fn upkeep(snapshot: &Snapshot, event_cx: EventContext<'_>, rng: &mut 
         .iter()
         .find_map(|listener| listener.capture.as_ref())
     {
-        let overloaded = snapshot.overloaded(now);
-        let destinations = overloaded.iter().filter(|service| service.destination.is_some());
-        let worst = destinations.max_by(|a, b| a.report.shed.total_cmp(&b.report.shed));
+        let overloaded = snapshot.overloaded_among([], now);
+        let worst = overloaded
+            .iter()
+            .max_by(|a, b| a.report.shed.total_cmp(&b.report.shed));
         capture
             .cluster_metrics
             .overload

@@ -103,10 +103,12 @@ impl Cluster {
         let beats = &endpoint.state.beats;
         {
             let beats = beats.lock();
-            endpoint
-                .state
-                .arbiter
-                .set_share(beats.share(endpoint.weight, now));
+            let arbiter = &endpoint.state.arbiter;
+            let before = arbiter.share();
+            arbiter.set_share(beats.share(endpoint.weight, now));
+            if arbiter.share().to_bits() != before.to_bits() {
+                self.metrics.activity().touch();
+            }
             endpoint.state.ask_at_most(beats.max_in_flight(now));
         }
         self.control_cx(index, OpinionSource::Agent, event_cx, || {

@@ -30,6 +30,7 @@ mod released;
 mod reported;
 mod seat;
 mod settings;
+mod settled;
 mod state;
 mod sticky;
 #[cfg(test)]

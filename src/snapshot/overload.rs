@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bellwether_cluster::{ClusterOptions, ClusterState};
+use bellwether_cluster::{Cluster, ClusterOptions, ClusterState};
 use bellwether_core::Moment;
 use bellwether_core::overload::Report;
 use parking_lot::Mutex;
@@ -59,8 +59,17 @@ pub struct Overloaded {
 impl Snapshot {
     /// The services for which the overload protection is engaged.
     pub fn overloaded(&self, now: Moment) -> Vec<Overloaded> {
+        self.overloaded_among(&self.clusters, now)
+    }
+
+    /// The same, for these clusters and all original destinations.
+    pub fn overloaded_among<'a>(
+        &'a self,
+        clusters: impl IntoIterator<Item = &'a Arc<Cluster>>,
+        now: Moment,
+    ) -> Vec<Overloaded> {
         let mut found = Vec::new();
-        for cluster in &self.clusters {
+        for cluster in clusters {
             found.extend(cluster.overload_report(now).map(|report| Overloaded {
                 cluster: Arc::clone(&cluster.name),
                 destination: None,

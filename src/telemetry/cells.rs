@@ -245,7 +245,7 @@ impl<B: CellBlock> Sharded<B> {
     }
 }
 
-/// Dimensions that all handles of a recorder share.
+/// What all handles of a recorder share.
 #[derive(Debug)]
 pub(crate) struct Layout {
     /// Number of workers.
@@ -258,6 +258,8 @@ pub(crate) struct Layout {
     pub(crate) attempts: Bounds,
     /// Buckets of the durations of TCP connections.
     pub(crate) lasting: Bounds,
+    /// IDs of the handles whose rest has ended; see [`super::activity`].
+    pub(crate) woken: Mutex<Vec<usize>>,
 }
 
 /// Choice of the buckets of a histogram among those of the layout.
@@ -607,6 +609,7 @@ mod tests {
             overhead: Bounds::overhead(),
             attempts: Bounds::of_counts(vec![1, 2, 3, 4, 5]),
             lasting: Bounds::lasting(),
+            woken: Mutex::default(),
         })
     }
 

@@ -9,7 +9,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bellwether_core::adaptive::Readings;
@@ -178,6 +178,7 @@ impl TcpMetrics {
 pub struct RouteMetrics {
     pub(crate) name: Arc<str>,
     pub(crate) cells: Sharded<RouteBlock>,
+    pub(crate) quiet_rounds: AtomicU8,
     pub(crate) policies: Sharded<PolicyBlock>,
     /// Requests of the last seconds.
     pub recent: TrafficWindow,
@@ -193,6 +194,7 @@ impl RouteMetrics {
         Self {
             name,
             cells: Sharded::new(layout),
+            quiet_rounds: AtomicU8::new(0),
             policies: Sharded::new(layout),
             consistency: AtomicU64::new(0),
             untrusted_proxy: parking_lot::Mutex::default(),
@@ -240,6 +242,7 @@ impl RouteMetrics {
     #[inline]
     pub fn request_started(&self, worker: WorkerId) {
         self.cells.add(worker, 1, |b| &b.requests_in_flight);
+        self.activity().touch();
     }
 
     /// Counts the end of a request, on any worker and with any result.
@@ -435,6 +438,7 @@ impl RateMetrics {
 pub struct ClusterMetrics {
     pub(crate) name: Arc<str>,
     pub(crate) cells: Sharded<ClusterBlock>,
+    pub(crate) quiet_rounds: AtomicU8,
     pub(crate) leadership: Sharded<LeaderBlock>,
     pub(crate) health: Sharded<HealthBlock>,
     /// Requests that clients gave up.
@@ -494,6 +498,7 @@ impl ClusterMetrics {
             process,
             name,
             cells: Sharded::new(layout),
+            quiet_rounds: AtomicU8::new(0),
             leadership: Sharded::new(layout),
             health: Sharded::new(layout),
             endpoints: Default::default(),
@@ -525,6 +530,7 @@ impl ClusterMetrics {
     #[inline]
     pub fn attempt_started(&self, worker: WorkerId) {
         self.cells.add(worker, 1, |b| &b.attempts_in_flight);
+        self.activity().touch();
     }
 
     /// Counts the end of an attempt, with any result.
@@ -684,6 +690,7 @@ impl ClusterMetrics {
     /// Counts a change of the health of an endpoint.
     pub fn health_changed(&self, worker: WorkerId, source: HealthSource, to: HealthTo) {
         self.health.add(worker, 1, |b| &b.transitions[source][to]);
+        self.activity().touch();
     }
 
     /// Sets the number of the endpoints' circuit breakers per state, in the order of [`BreakerState::ALL`].

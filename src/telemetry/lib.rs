@@ -7,6 +7,7 @@
 mod access_formats;
 mod access_line;
 mod access_log;
+mod activity;
 mod callers;
 mod cells;
 mod cgroup;
@@ -47,6 +48,7 @@ pub use access_line::AccessRecord;
 pub use access_log::{
     AccessFilter, AccessFormat, AccessLog, AccessOutput, AccessSettings, AccessWriter, Sink, is_error,
 };
+pub use activity::HandleActivity;
 pub use callers::{CallerConnection, CallerCount};
 pub use cells::{Bounds, WorkerId};
 pub use cgroup::Cgroup;

@@ -308,6 +308,7 @@ impl Recorder {
             overhead: Bounds::overhead(),
             attempts: Bounds::of_counts(vec![1, 2, 3, 4, 5]),
             lasting: Bounds::lasting(),
+            woken: Mutex::default(),
         });
         Self {
             build: settings.build,

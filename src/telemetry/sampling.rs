@@ -160,6 +160,7 @@ impl ClusterMetrics {
     /// Counts a mirrored request that got no response.
     pub fn mirror_lost(&self) {
         self.mirrors_lost.fetch_add(1, Ordering::Relaxed);
+        self.activity().touch();
     }
 
     /// Number of mirrored requests that got no response.

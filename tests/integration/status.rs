@@ -552,3 +552,39 @@ async fn a_pause_that_outlasts_the_hold_says_so() {
         );
     }
 }
+
+#[tokio::test]
+async fn routes_that_have_been_idle_still_report_failures_and_end_their_overrides() {
+    let upstream = Upstream::answers(500, "broken");
+    let proxy = proxy(&crate::growth::many(
+        2,
+        &format!("endpoints: [{}]", upstream.address()),
+    ))
+    .await;
+    // Long enough for the periodic tasks to stop visiting both routes.
+    tokio::time::sleep(Duration::from_secs(6)).await;
+    let failing = async {
+        loop {
+            get(proxy.web(), "/0").await;
+            if overview(&proxy).await["problems"].to_string().contains("r0") {
+                break;
+            }
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    soon("the failures are reported", failing).await;
+    let order = r#"{"state":"open","ttl":"1s","reason":"test"}"#;
+    assert_eq!(
+        proxy.admin_ask("PUT", "/api/v1/breakers/r1", order).await.status,
+        200
+    );
+    crate::support::eventually_async("the override has expired", || async {
+        let labels = [("route", "r1"), ("to", "closed")];
+        proxy
+            .metrics()
+            .await
+            .sum("bellwether_breaker_transitions_total", &labels)
+            > 0.0
+    })
+    .await;
+}

@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::hangs::Hangs;
+use crate::agenda::Planner;
 use bellwether_telemetry::TrafficSum;
 
 const MOST_REASONS: usize = 256;
@@ -22,6 +23,7 @@ const MOST_REASONS: usize = 256;
 #[derive(Debug, Default)]
 pub struct StatusBoard {
     pub(super) state: Mutex<BoardState>,
+    pub(crate) planner: Mutex<Planner>,
     /// Reported conditions, by their keys.
     pub(super) notices: Mutex<BTreeMap<String, Notice>>,
     /// Access files that are not in force as they are written.

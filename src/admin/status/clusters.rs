@@ -1,6 +1,6 @@
 //! Facts about clusters, their endpoints and their leaders.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bellwether_core::Moment;
@@ -12,6 +12,7 @@ use bellwether_core::group::{
 use bellwether_core::status::{ClusterFacts, EndpointFacts, Hang, LeaderFacts, PRESENT};
 
 use super::board::{BoardState, EndpointTrouble};
+use crate::agenda::Agenda;
 use crate::leaders;
 use bellwether_cluster::group::Leadership;
 use bellwether_cluster::group::database::Location;
@@ -20,7 +21,6 @@ use bellwether_cluster::last_failure::DescribedFailure;
 use bellwether_cluster::outliers::kind_of;
 use bellwether_cluster::probe::CheckOutcome;
 use bellwether_cluster::{Cluster, Endpoint};
-use bellwether_snapshot::Snapshot;
 use bellwether_telemetry::UpstreamFailure;
 
 /// Time that first answers of discovery, checks and elections may take before their absence is a problem.
@@ -49,10 +49,13 @@ pub(super) struct ClusterUsage {
     has_late_heartbeat: bool,
 }
 
-/// Samples all endpoints. The result has the indices of the clusters.
-pub(super) fn sample(snapshot: &Snapshot) -> Vec<ClusterUsage> {
-    let mut all = Vec::with_capacity(snapshot.clusters.len());
-    for cluster in &snapshot.clusters {
+/// Usage by the index of the cluster.
+pub(super) type Usages = BTreeMap<usize, ClusterUsage>;
+
+/// Samples the endpoints of the clusters on the agenda.
+pub(super) fn sample(agenda: &Agenda) -> Usages {
+    let mut all = Usages::new();
+    for (index, cluster) in agenda.indexed_clusters() {
         let mut usage = ClusterUsage::default();
         for endpoint in &cluster.endpoints {
             let counts = endpoint.metrics.sample();
@@ -63,20 +66,17 @@ pub(super) fn sample(snapshot: &Snapshot) -> Vec<ClusterUsage> {
             usage.failed += u64::from(counts.failed);
             usage.failures_in_row = usage.failures_in_row.max(counts.failures_in_row);
         }
-        all.push(usage);
+        all.insert(index, usage);
     }
     all
 }
 
 /// Facts of the clusters that may have a problem.
-pub(super) fn gather(
-    snapshot: &Snapshot,
-    state: &mut BoardState,
-    usage: &[ClusterUsage],
-) -> Vec<ClusterFacts> {
+pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) -> Vec<ClusterFacts> {
     let (known, now) = (std::mem::take(&mut state.troubles), state.now);
     let mut all = Vec::new();
-    for (cluster, usage) in snapshot.clusters.iter().zip(usage) {
+    for (index, usage) in usage {
+        let cluster = &agenda.snapshot().clusters[*index];
         let (leader, queued) = (leader(cluster, now), cluster.state.gate().waiting());
         let is_whole = usage.usable == cluster.endpoints.len().max(1) && usage.failures_in_row < FAILING;
         let is_silent = usage.has_late_heartbeat || state.hangs.affect(cluster);

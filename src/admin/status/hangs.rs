@@ -9,8 +9,10 @@ use std::time::Duration;
 use bellwether_cluster::{Cluster, Endpoint};
 use bellwether_core::Moment;
 use bellwether_core::status::{Activity, Hang, SilenceWatch};
-use bellwether_snapshot::{Route, Snapshot};
+use bellwether_snapshot::Route;
 use bellwether_telemetry::{RecentCounts, UpstreamFailure};
+
+use crate::agenda::Agenda;
 
 /// Time without requests after which a cluster is no longer watched.
 const FORGOTTEN: Duration = Duration::from_secs(600);
@@ -51,9 +53,9 @@ impl Hangs {
         })
     }
 
-    /// Looks at all clusters and endpoints, once a second.
-    pub(super) fn look(&mut self, snapshot: &Snapshot, now: Moment) {
-        for cluster in &snapshot.clusters {
+    /// Looks at the clusters on the agenda and their endpoints, once a second.
+    pub(super) fn look(&mut self, agenda: &Agenda, now: Moment) {
+        for cluster in agenda.clusters() {
             let given_up = cluster.metrics.unanswered.take();
             // Mirrored requests are load of the endpoints, but no attempts, and nobody waits for them.
             let is_used = given_up > 0 || cluster.metrics.in_flight() > 0;
@@ -106,6 +108,10 @@ impl Hangs {
         watched.hang = watched.watch.observe(all, now);
         if is_used {
             watched.used = now;
+        }
+        if watched.watch.is_silent() {
+            // A silence lapses only while it is observed.
+            cluster.metrics.activity().touch();
         }
         cluster.metrics.unanswered.set_hangs(watched.hang.is_some());
     }

@@ -2,18 +2,19 @@
 
 use bellwether_core::Moment;
 use bellwether_core::status::{Finding, hanging_requests};
-use bellwether_snapshot::Snapshot;
 
-pub(super) fn findings(snapshot: &Snapshot, now: Moment) -> impl Iterator<Item = Finding> {
-    let of_routes = snapshot.routes.iter().flat_map(move |route| {
+use crate::agenda::Agenda;
+
+pub(super) fn findings(agenda: &Agenda, now: Moment) -> impl Iterator<Item = Finding> {
+    let of_routes = agenda.routes().flat_map(move |route| {
         let cluster = route
             .action
             .clusters()
             .first()
-            .and_then(|id| snapshot.cluster(*id));
+            .and_then(|id| agenda.snapshot().cluster(*id));
         (route.state.harm()).findings(&route.name, cluster.map(|cluster| &*cluster.name), now)
     });
-    let of_clusters = snapshot.clusters.iter().filter_map(move |cluster| {
+    let of_clusters = agenda.clusters().filter_map(move |cluster| {
         let (mut count, mut places) = (0, Vec::new());
         for endpoint in &cluster.endpoints {
             let hanging = endpoint.state.load.hanging();

@@ -7,17 +7,17 @@ use bellwether_core::status::{Finding, GroupReview, Impact, writing_reads};
 
 use super::board::BoardState;
 use super::clusters::is_drained;
+use crate::agenda::Agenda;
 use bellwether_cluster::group::Leadership;
 use bellwether_cluster::group::database::Location;
-use bellwether_snapshot::Snapshot;
 
 /// Problems of members, except those that are drained or have trouble as endpoints.
-pub(super) fn findings(snapshot: &Snapshot, state: &mut BoardState) -> Vec<Finding> {
+pub(super) fn findings(agenda: &Agenda, state: &mut BoardState) -> Vec<Finding> {
     let now = state.now;
     let mut watches = std::mem::take(&mut state.members);
-    let mut readers = readers(snapshot);
+    let mut readers = readers(agenda);
     let mut found = Vec::new();
-    for (index, cluster) in snapshot.clusters.iter().enumerate() {
+    for (index, cluster) in agenda.indexed_clusters() {
         let Some(leadership) = cluster
             .leadership
             .as_ref()
@@ -88,10 +88,10 @@ fn own_report(leadership: &Leadership, member: Member) -> Option<Observation> {
 }
 
 /// Routes and TCP listeners that read from clusters with a leader, by the index of the cluster.
-fn readers(snapshot: &Snapshot) -> BTreeMap<usize, Vec<(String, ReadPolicy)>> {
-    let routes = snapshot
-        .routes
-        .iter()
+fn readers(agenda: &Agenda) -> BTreeMap<usize, Vec<(String, ReadPolicy)>> {
+    let snapshot = agenda.snapshot();
+    let routes = agenda
+        .routes()
         .map(|route| ("route", &*route.name, route.action.clusters(), &route.consistency));
     let listeners = snapshot.listeners.iter().flat_map(|listener| {
         let reading = listener

@@ -51,7 +51,9 @@ pub async fn monitor(context: Arc<AdminContext>, cancel: CancellationToken) {
 }
 
 fn look(context: &AdminContext) -> Vec<JournalLine> {
-    let (snapshot, now) = (context.cell.load(), context.clock.now());
+    let agenda = context.agenda();
+    let snapshot = agenda.snapshot();
+    let now = context.clock.now();
     let state = &mut *context.kept.status.state.lock();
     let elapsed = if state.samples.is_empty() {
         Duration::ZERO
@@ -60,22 +62,22 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     };
     state.advance(now);
     let mut facts = StatusFacts {
-        notices: notices::gather(context, &snapshot, state),
+        notices: notices::gather(context, &agenda, state),
         ..StatusFacts::default()
     };
-    let mut usage = clusters::sample(&snapshot);
-    state.hangs.look(&snapshot, now);
-    let traffic = routes::gather(&context.kept.status, &snapshot, state, &mut usage, &mut facts);
-    facts.clusters = clusters::gather(&snapshot, state, &usage);
-    let mut findings = sources::beside(judge(&facts), &snapshot, now);
-    findings.extend(members::findings(&snapshot, state));
-    findings.extend(routes::untrusted_proxies(&snapshot, now));
-    findings.extend(notices::of_http2(&snapshot, now));
+    let mut usage = clusters::sample(&agenda);
+    state.hangs.look(&agenda, now);
+    let traffic = routes::gather(&context.kept.status, &agenda, state, &mut usage, &mut facts);
+    facts.clusters = clusters::gather(&agenda, state, &usage);
+    let mut findings = sources::beside(judge(&facts), &agenda, now);
+    findings.extend(members::findings(&agenda, state));
+    findings.extend(routes::untrusted_proxies(&agenda, now));
+    findings.extend(notices::of_http2(&agenda, now));
     findings.extend(notices::of_capture());
-    findings.extend(notices::of_log(&snapshot));
+    findings.extend(notices::of_log(snapshot));
     findings.extend(notices::of_access_files(context));
-    findings.extend(harm::findings(&snapshot, now));
-    for service in snapshot.overloaded(now) {
+    findings.extend(harm::findings(&agenda, now));
+    for service in snapshot.overloaded_among(agenda.clusters(), now) {
         let name = service
             .destination
             .map_or_else(|| service.cluster.to_string(), |address| address.to_string());
@@ -93,6 +95,7 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     context.recorder.process().set_problems(&state.journal.open());
     record_traffic(state, traffic, elapsed, context.recorder.buckets());
     record_episodes(state, elapsed);
+    context.kept.status.planner.lock().finish_round(&agenda, now);
     lines
 }
 

@@ -10,12 +10,14 @@ use bellwether_core::status::{
 
 use super::board::BoardState;
 use super::clusters::STARTING;
+use crate::agenda::Agenda;
 use crate::context::AdminContext;
 use bellwether_net::tls::{AcmeCertificates, CertificateFacts, HandshakeFailure};
 use bellwether_snapshot::{Listener, Snapshot};
 use bellwether_telemetry::ConnectionRejection;
 
-pub(super) fn gather(context: &AdminContext, snapshot: &Snapshot, state: &mut BoardState) -> Vec<Notice> {
+pub(super) fn gather(context: &AdminContext, agenda: &Agenda, state: &mut BoardState) -> Vec<Notice> {
+    let snapshot = agenda.snapshot();
     let mut notices: Vec<Notice> = context.kept.status.notices.lock().values().cloned().collect();
     of_process(context, snapshot, state, &mut notices);
     for listener in &snapshot.listeners {
@@ -31,12 +33,11 @@ pub(super) fn gather(context: &AdminContext, snapshot: &Snapshot, state: &mut Bo
             );
         }
     }
-    for cluster in &snapshot.clusters {
-        let identity = cluster.tls.as_ref().and_then(|tls| tls.identity());
-        notices.extend(identity.and_then(|facts| expiring(&facts, "cluster", &cluster.name, state)));
+    for (facts, cluster) in agenda.client_certificates() {
+        notices.extend(expiring(&facts, "cluster", &cluster.name, state));
     }
     of_copies(snapshot, state, &mut notices);
-    of_dropped(context, snapshot, state, &mut notices);
+    of_dropped(context, agenda, state, &mut notices);
     let overrides = context.kept.overrides.entries.lock();
     notices.extend(
         overrides
@@ -51,11 +52,11 @@ pub(super) fn gather(context: &AdminContext, snapshot: &Snapshot, state: &mut Bo
     notices
 }
 
-pub(super) fn of_http2(snapshot: &Snapshot, now: Moment) -> impl Iterator<Item = Finding> {
-    let listeners = snapshot.listeners.iter();
+pub(super) fn of_http2(agenda: &Agenda, now: Moment) -> impl Iterator<Item = Finding> {
+    let listeners = agenda.snapshot().listeners.iter();
     let full = listeners
         .filter_map(move |listener| listener.metrics.full_connection()?.finding(&listener.name, now));
-    let clusters = snapshot.clusters.iter();
+    let clusters = agenda.clusters();
     full.chain(
         clusters.filter_map(|cluster| Some(moved_to_http1(&cluster.name, &cluster.moved_to_http1()?.label))),
     )
@@ -160,13 +161,8 @@ fn of_refusals(listener: &Listener, notices: &mut Vec<Notice>) {
     }
 }
 
-fn of_dropped(
-    context: &AdminContext,
-    snapshot: &Snapshot,
-    state: &mut BoardState,
-    notices: &mut Vec<Notice>,
-) {
-    let mirrors = snapshot.clusters.iter().filter_map(|cluster| {
+fn of_dropped(context: &AdminContext, agenda: &Agenda, state: &mut BoardState, notices: &mut Vec<Notice>) {
+    let mirrors = agenda.clusters().filter_map(|cluster| {
         let total = cluster.metrics.mirrors_lost();
         (total > 0).then(|| (Dropped::Mirrored(cluster.name.to_string()), total))
     });

@@ -8,22 +8,24 @@ use bellwether_core::status::{BreakerFacts, Finding, Notice, RejectedRequests, R
 use bellwether_core::{Moment, Reason};
 
 use super::board::{BoardState, StatusBoard};
-use super::clusters::ClusterUsage;
+use super::clusters::Usages;
+use crate::agenda::Agenda;
 use bellwether_snapshot::{Action, ActiveBreaker, Breakers, Fallback, FallbackTo, Route, Snapshot};
 use bellwether_telemetry::{RecentCounts, TrafficSum, TrafficWindow};
 
-/// Samples all routes, adds the facts of those with trouble, and returns the traffic since the previous call.
+/// Samples the routes on the agenda, adds the facts of those with trouble, and returns the traffic since the previous call.
 pub(super) fn gather(
     board: &StatusBoard,
-    snapshot: &Snapshot,
+    agenda: &Agenda,
     state: &mut BoardState,
-    usage: &mut [ClusterUsage],
+    usage: &mut Usages,
     facts: &mut StatusFacts,
 ) -> TrafficSum {
+    let snapshot = agenda.snapshot();
     let (mut traffic, mut own) = (sample_unrouted(snapshot, state, facts), TrafficSum::default());
     let mut shut: BTreeMap<&str, (&ActiveBreaker, Vec<&Route>)> = BTreeMap::new();
     let uncalled = routes_of_uncalled_services(snapshot);
-    for route in snapshot.routes.iter() {
+    for route in agenda.routes() {
         // Questions to a login service are no requests of users.
         let is_own = route.name.starts_with("forward_auth/");
         let counts = route.metrics.sample(if is_own { &mut own } else { &mut traffic });
@@ -33,8 +35,10 @@ pub(super) fn gather(
         }
         let is_in_use = counts.requests > 0 || !uncalled.contains(&*route.name);
         for id in route.action.clusters() {
-            usage[id.0 as usize].is_needed |= is_in_use && cover(route).is_none();
-            usage[id.0 as usize].requests += u64::from(counts.requests);
+            if let Some(usage) = usage.get_mut(&(id.0 as usize)) {
+                usage.is_needed |= is_in_use && cover(route).is_none();
+                usage.requests += u64::from(counts.requests);
+            }
         }
         let mut open = None;
         for breaker in route
@@ -56,8 +60,10 @@ pub(super) fn gather(
         }
         let (breaker, open) = open.unzip();
         let cluster = blamed(route, breaker, usage).map(|index| {
-            usage[index].has_failing_route = true;
-            usage[index].has_open_breaker |= open.is_some();
+            if let Some(usage) = usage.get_mut(&index) {
+                usage.has_failing_route = true;
+                usage.has_open_breaker |= open.is_some();
+            }
             snapshot.clusters[index].name.to_string()
         });
         facts.routes.push(route_facts(route, cluster, counts, open));
@@ -71,13 +77,13 @@ pub(super) fn gather(
     facts.notices.extend(orders);
     facts
         .notices
-        .extend(endpoint_breakers(snapshot).filter_map(|breaker| order(board, state, breaker, &[])));
+        .extend(endpoint_breakers(agenda).filter_map(|breaker| order(board, state, breaker, &[])));
     traffic
 }
 
 /// Routes whose `allow` takes a load balancer for the client.
-pub(super) fn untrusted_proxies(snapshot: &Snapshot, now: Moment) -> impl Iterator<Item = Finding> {
-    let guarded = snapshot.routes.iter().filter(|route| route.edge.is_some());
+pub(super) fn untrusted_proxies(agenda: &Agenda, now: Moment) -> impl Iterator<Item = Finding> {
+    let guarded = agenda.routes().filter(|route| route.edge.is_some());
     guarded.filter_map(move |route| route.metrics.untrusted_proxy()?.finding(&route.name, now))
 }
 
@@ -112,13 +118,17 @@ fn routes_of_uncalled_services(snapshot: &Snapshot) -> BTreeSet<&str> {
     names
 }
 
-fn of_tcp_listeners(snapshot: &Snapshot, usage: &mut [ClusterUsage], facts: &mut StatusFacts) {
+fn of_tcp_listeners(snapshot: &Snapshot, usage: &mut Usages, facts: &mut StatusFacts) {
     let listeners = snapshot.listeners.iter();
     for (listener, (entry, tcp)) in listeners.flat_map(|own| own.all_tcp().map(move |tcp| (own, tcp))) {
         let counts = tcp.metrics.sample();
         for id in tcp.target.clusters() {
-            usage[id.0 as usize].is_needed = true;
-            usage[id.0 as usize].requests += u64::from(counts.requests);
+            // A connection can fail before it touches its cluster, so the clusters of TCP listeners never rest.
+            snapshot.clusters[id.0 as usize].metrics.activity().touch();
+            if let Some(usage) = usage.get_mut(&(id.0 as usize)) {
+                usage.is_needed = true;
+                usage.requests += u64::from(counts.requests);
+            }
         }
         let name = || match entry {
             Some(entry) => format!("{}/{}", listener.name, entry.label),
@@ -136,7 +146,9 @@ fn of_tcp_listeners(snapshot: &Snapshot, usage: &mut [ClusterUsage], facts: &mut
         if counts.failed > 0 {
             let cluster = match tcp.target.clusters() {
                 [id] => {
-                    usage[id.0 as usize].has_failing_route = true;
+                    if let Some(usage) = usage.get_mut(&(id.0 as usize)) {
+                        usage.has_failing_route = true;
+                    }
                     snapshot.cluster(*id)
                 }
                 _ => None,
@@ -170,11 +182,8 @@ fn rejected(route: Option<&Route>, subject: String, recent: &TrafficWindow, requ
     })
 }
 
-fn endpoint_breakers(snapshot: &Snapshot) -> impl Iterator<Item = &ActiveBreaker> {
-    let guarded = snapshot
-        .clusters
-        .iter()
-        .filter(|cluster| !cluster.guards.is_empty());
+fn endpoint_breakers(agenda: &Agenda) -> impl Iterator<Item = &ActiveBreaker> {
+    let guarded = agenda.clusters().filter(|cluster| !cluster.guards.is_empty());
     guarded
         .flat_map(|cluster| &cluster.endpoints)
         .flat_map(|endpoint| &endpoint.guards)
@@ -208,7 +217,7 @@ fn failures(recent: &TrafficWindow, counts: RecentCounts) -> RouteFacts {
 }
 
 /// Index of the cluster that has the open breaker, otherwise of the one whose endpoints do worst.
-fn blamed(route: &Route, open: Option<&ActiveBreaker>, usage: &[ClusterUsage]) -> Option<usize> {
+fn blamed(route: &Route, open: Option<&ActiveBreaker>, usage: &Usages) -> Option<usize> {
     if let (Breakers::Cluster(all), Some(open)) = (&route.breakers, open) {
         let is_open = |breaker: &ActiveBreaker| breaker.name == open.name;
         let mut all = all.iter();
@@ -218,11 +227,8 @@ fn blamed(route: &Route, open: Option<&ActiveBreaker>, usage: &[ClusterUsage]) -
     }
     let indices = route.action.clusters().iter().map(|id| id.0 as usize);
     indices.max_by_key(|index| {
-        (
-            usage[*index].usable == 0,
-            usage[*index].failures_in_row,
-            usage[*index].failed,
-        )
+        let usage = usage.get(index)?;
+        Some((usage.usable == 0, usage.failures_in_row, usage.failed))
     })
 }
 

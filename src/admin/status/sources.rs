@@ -3,10 +3,12 @@
 use bellwether_core::Moment;
 use bellwether_core::group::ConsistencyLevel;
 use bellwether_core::status::{Finding, mark_members, mark_stalled};
-use bellwether_snapshot::Snapshot;
+
+use crate::agenda::Agenda;
 
 /// Adds them to the other problems.
-pub(super) fn beside(mut found: Vec<Finding>, snapshot: &Snapshot, now: Moment) -> Vec<Finding> {
+pub(super) fn beside(mut found: Vec<Finding>, agenda: &Agenda, now: Moment) -> Vec<Finding> {
+    let snapshot = agenda.snapshot();
     let of_postgres = snapshot
         .listeners
         .iter()
@@ -19,7 +21,7 @@ pub(super) fn beside(mut found: Vec<Finding>, snapshot: &Snapshot, now: Moment) 
             ))
         })
         .collect();
-    for cluster in &snapshot.clusters {
+    for cluster in agenda.clusters() {
         let of_sessions = cluster.postgres_findings();
         // The server's refusals are what fails.
         if of_sessions.iter().any(|finding| finding.cause == "postgres_full") {
