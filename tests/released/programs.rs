@@ -2,16 +2,6 @@
 
 #![allow(warnings, clippy::all, reason = "released code cannot follow new lints")]
 
-#[rustfmt::skip]
-#[path = "benches"]
-mod benches {
-    // With `path`, each finds `mod measure` beside itself, as it does as the root of a crate.
-    #[path = "headers.rs"] mod headers;
-    #[path = "metrics.rs"] mod metrics;
-    #[path = "pick.rs"] mod pick;
-    #[path = "route.rs"] mod route;
-}
-
 /// Imports the names from each of the modules, in a scope of its own.
 macro_rules! import {
     ($($($segment:ident)::+),+ => $names:tt) => {
