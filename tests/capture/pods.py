@@ -35,7 +35,8 @@ def as_user(user: int) -> list[str]:
 def eventually(condition: Callable[[], object]) -> None:
     until = time.monotonic() + PATIENCE
     while True:
-        with contextlib.suppress(ConnectionRefusedError):
+        # A captured connection is accepted by the sidecar, so its refusal arrives as a reset.
+        with contextlib.suppress(ConnectionRefusedError, ConnectionResetError):
             if condition():
                 return
         assert time.monotonic() < until, f"not true within {PATIENCE} s"
