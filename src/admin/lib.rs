@@ -59,8 +59,8 @@ mod transactions;
 
 use std::sync::Arc;
 
-/// Type of the router that responds to operators.
 pub use agenda::Agenda;
+/// Type of the router that responds to operators.
 pub use axum::Router;
 use axum::extract::DefaultBodyLimit;
 use axum::middleware;
