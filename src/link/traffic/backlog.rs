@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use super::Counts;
+use super::{Counts, Pace};
 
 /// Open requests must grow by this many in each of two periods of [`PERIOD`] samples, which a single burst does not do.
 const GROWTH: u64 = 5;
@@ -19,6 +19,7 @@ const SLOWDOWN: f64 = 5.0;
 pub struct Backlog {
     /// Their number at each sample, the newest first.
     open: VecDeque<u64>,
+    /// The median of the last window that had responses.
     median_ms: Option<f64>,
     best_median_ms: Option<f64>,
 }
@@ -28,7 +29,7 @@ impl Backlog {
     pub fn sample(&mut self, open: u64, recent: &Counts) {
         self.open.truncate(2 * PERIOD);
         self.open.push_front(open);
-        self.median_ms = recent.latency.quantile(0.5);
+        self.median_ms = recent.latency.quantile(0.5).or(self.median_ms);
         self.best_median_ms = self
             .best_median_ms
             .into_iter()
@@ -37,15 +38,30 @@ impl Backlog {
     }
 
     /// True if requests keep arriving faster than they are answered.
-    pub fn is_growing(&self) -> bool {
+    fn is_growing(&self) -> bool {
         let grew = |end: usize| {
             self.open
                 .get(end + PERIOD)
                 .is_some_and(|before| self.open[end] >= before + GROWTH)
         };
+        self.has_slowed_to(SLOW_MS) && grew(0) && grew(PERIOD)
+    }
+
+    /// The Service's pace, given what `status` says about it.
+    pub fn pace(&self, of_status: Pace) -> Pace {
+        // A server that is busy with requests which their clients have abandoned looks as if it hangs. Unlike one that is
+        // deadlocked, it became slower before it fell silent.
+        let is_buried = of_status == Pace::Hanging && self.has_slowed_to(SLOW_MS / 4.0);
+        if is_buried || self.is_growing() {
+            Pace::Overloaded
+        } else {
+            of_status
+        }
+    }
+
+    fn has_slowed_to(&self, least_ms: f64) -> bool {
         let medians = self.median_ms.zip(self.best_median_ms);
-        let has_slowed = medians.is_some_and(|(now, best)| now >= SLOW_MS.max(SLOWDOWN * best));
-        has_slowed && grew(0) && grew(PERIOD)
+        medians.is_some_and(|(last, best)| last >= least_ms.max(SLOWDOWN * best))
     }
 }
 
@@ -65,6 +81,21 @@ mod tests {
             backlog.sample(open, &recent);
             backlog.is_growing()
         })
+    }
+
+    #[test]
+    fn silence_is_overload_only_if_responses_became_slower_first() {
+        for (last, expected) in [(100, Pace::Hanging), (2500, Pace::Overloaded)] {
+            let mut backlog = Backlog::default();
+            for (millis, responses) in [(100, 50), (last, 50), (0, 0)] {
+                let time = Duration::from_millis(millis);
+                let mut recent = Counts::default();
+                recent.latency.record(time, time, responses);
+                backlog.sample(1, &recent);
+            }
+            assert_eq!(backlog.pace(Pace::Hanging), expected);
+            assert_eq!(backlog.pace(Pace::Normal), Pace::Normal);
+        }
     }
 
     #[test]

@@ -99,10 +99,10 @@ impl TrafficMeter {
                 let about_it = findings.iter().filter(|finding| port.is_subject_of(finding));
                 let mut row = port.row();
                 row.activity = activity.unwrap_or_default();
-                row.pace = match self.backlogs.get(&port.name).is_some_and(Backlog::is_growing) {
-                    true => Pace::Overloaded,
-                    false => about_it.map(pace).min().unwrap_or_default(),
-                };
+                row.pace = about_it.map(pace).min().unwrap_or_default();
+                if let Some(backlog) = self.backlogs.get(&port.name) {
+                    row.pace = backlog.pace(row.pace);
+                }
                 report.outbound.push(row);
             }
         }
