@@ -218,6 +218,10 @@ fn links(text: &str) -> Vec<(usize, String)> {
 fn every_relative_link_leads_somewhere() {
     let mut wrong = Vec::new();
     for document in documents() {
+        // This text becomes part of docs/metrics.md, where its links are checked.
+        if document == Path::new("src/telemetry/introduction.md") {
+            continue;
+        }
         let folder = root().join(document.parent().unwrap_or(Path::new("")));
         for (line, target) in links(&text(&document)) {
             if target.contains("://") || target.starts_with("mailto:") {
