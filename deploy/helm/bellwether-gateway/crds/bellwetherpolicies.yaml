@@ -87,99 +87,99 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     timeout:
-                      description: "time for the service: to read the next byte of an upload, and from the last byte to its response, including retries. auto = 60s, off for gRPC. Unless written, it is off for `leader: consul`"
+                      description: "How long the service has from the end of the request to its response headers, including retries. It also limits how long the service may stop reading an upload. `auto` is 60 s, with no limit for gRPC. With `leader: consul`, it is off by default."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     idle_timeout:
-                      description: "time without a byte in either direction after the response has begun. auto = 5m, 1h for streams, gRPC and upgrades"
+                      description: "How long a response that has begun may go without data in either direction. `auto` is 5 minutes, or 1 hour for streams, gRPC and upgrades such as WebSocket."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     max_duration:
-                      description: "time for the whole request and response"
+                      description: "The time limit for the whole exchange, including the upload and the response body."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     retry:
-                      description: "retries on other endpoints; a bare number is `num_retries`"
+                      description: "Retries failed requests, on another endpoint if there is one. A number sets the maximum number of retries."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     circuit_breaker:
-                      description: "refuses requests at once while the service is down"
+                      description: "Rejects requests immediately with 503 while the service is down, instead of sending it more."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     allow:
-                      description: "clients that may use the route: addresses, users, a login service or tokens; one entry of a list is enough"
+                      description: "Restricts access by IP address, client certificate, password, authentication service or JWT. If you give a list, a request has to satisfy any one entry."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     cors:
-                      description: "lets pages of other origins call the route; a bare value is the origin"
+                      description: "Lets web pages on other origins call the route (CORS). A single value is the origin to allow."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     compression:
-                      description: "compresses responses with gzip or zstd"
+                      description: "Compresses responses with gzip or zstd."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     request_headers:
-                      description: "changes to request headers, together with inherited ones"
+                      description: "Sets, adds or removes request headers. Inherited edits still apply, unless you set this to `off`."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     response_headers:
-                      description: "changes to response headers, together with inherited ones"
+                      description: "Sets, adds or removes response headers. Inherited edits still apply, unless you set this to `off`."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     grpc_web:
-                      description: "translates gRPC-Web calls of browsers to gRPC"
+                      description: "Translates gRPC-Web calls from browsers into ordinary gRPC."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     max_body_size:
-                      description: "larger request bodies get 413"
+                      description: "The maximum size of a request body. Larger requests get 413."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     rate_limit:
-                      description: "requests per time"
+                      description: "Limits the request rate, for the whole route or for each client. A request must pass every limit in a list."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     hedge:
-                      description: "sends a slow request to another endpoint too"
+                      description: "Reduces tail latency by also sending a slow request to another endpoint, and using the first successful response."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     fallback:
-                      description: "serves requests when the cluster cannot"
+                      description: "A backup cluster or a fixed response for requests that the route's own cluster cannot serve."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     fault:
-                      description: "injects delays and errors"
+                      description: "Injects delays and errors, to test how clients cope with them."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     operation:
-                      description: "classifies requests as reads or writes; unknown requests write"
+                      description: "How reads are told from writes, so that writes reach the leader. By default, the HTTP method decides."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     consistency:
-                      description: "guarantee for reads, if the cluster has a `leader`; registers are `strong` unless it is written"
+                      description: "How fresh the data of a read must be, if the cluster has a `leader`. For a cluster with `replicate.versions`, the default is `strong`."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     ack:
-                      description: "delays the response to a write until this many replicas have the write too; off = passed on as soon as the leader responds, or a majority with `replicate`"
+                      description: "Delays the response to a write until this many replicas have the write too. With `off`, the client waits only for the leader, or for a majority of the endpoints in a cluster with `replicate`."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     priority:
-                      description: "lower priorities are refused first in an overload"
+                      description: "How important the route's requests are. In an overload, lower priorities are shed first."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     max_in_flight:
-                      description: "concurrent requests of the route"
+                      description: "The maximum number of concurrent requests on the route. Further requests get 503 without being queued."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     failure_when:
-                      description: "responses that count as failures for circuit breakers and ejection"
+                      description: "Which responses count as failures for circuit breakers and outlier detection."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     on_leader_change:
-                      description: "close = reset connections to a former leader, like HAProxy's `on-marked-down shutdown-sessions`"
+                      description: "What happens to open TCP connections to a former leader. `close` resets them so that clients reconnect to the new one, like HAProxy's `on-marked-down shutdown-sessions`, and `keep` leaves them open."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     buffer:
-                      description: "buffers requests and responses, for services that a slow client would block"
+                      description: "Buffers requests and responses, so that slow clients do not tie up the service's workers."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     rules:
@@ -192,63 +192,63 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     load_balancing:
-                      description: "choice of the endpoint for a request"
+                      description: "How an endpoint is chosen for each request."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     sticky:
-                      description: "keeps each client at one endpoint, with a cookie"
+                      description: "Turns on sticky sessions, which use a cookie to keep sending each client to the same endpoint."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     protocol:
-                      description: "auto: what ALPN selects with tls, else http1; gRPC calls get HTTP/2 from endpoints that speak it"
+                      description: "The HTTP version for connections to endpoints. `auto` negotiates it by ALPN with `tls`, and otherwise uses HTTP/1.1, except that gRPC calls use HTTP/2 if the endpoint supports it."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     proxy_protocol:
-                      description: "sent to endpoints; on the proxy's own connections, as for checks, it says LOCAL (v1: UNKNOWN)"
+                      description: "Sends the client's address to endpoints in a PROXY protocol header. The proxy's own connections, such as health checks, send LOCAL (UNKNOWN in v1)."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     health_check:
-                      description: "a string is the path"
+                      description: "Probes each endpoint regularly, and removes those that fail from rotation. A string is the HTTP path to request."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     outlier_detection:
-                      description: "ejects endpoints that do worse than the others"
+                      description: "Watches the results of real requests, and temporarily ejects endpoints that do worse than the others."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     panic:
-                      description: "behaviour when too few endpoints are available. Unless it is written, a standby gets no writes"
+                      description: "Whether unhealthy endpoints are used as a last resort when too few healthy ones are left. Unless you set this explicitly, an endpoint that looks like a database standby gets no writes."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     slow_start:
-                      description: "gradual start of new and recovered endpoints"
+                      description: "The time over which a new or recovered endpoint ramps up to its full share of the traffic."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     connect_timeout:
-                      description: "time to establish a connection. auto = 1s, and up to 30s while the endpoint accepts other connections; then 5s for TLS"
+                      description: "The time limit for connecting to an endpoint, including the TLS handshake. `auto` allows 1 s, or up to 30 s while a busy endpoint is still accepting other connections, plus 5 s for TLS."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     connection_pool:
-                      description: "connections to endpoints"
+                      description: "How connections to endpoints are limited, reused and kept alive."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     limits:
-                      description: "limits of concurrent requests"
+                      description: "Fixed limits on concurrent requests, and the queue for requests that exceed them."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     adaptive_concurrency:
-                      description: "a concurrency limit that follows response times"
+                      description: "Adjusts a limit on concurrent requests automatically, based on response times."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     overload_protection:
-                      description: "when most clients give up waiting, queues requests in the proxy and sheds what the service cannot answer in time"
+                      description: "When most clients give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     retry_budget:
-                      description: "limit of retries"
+                      description: "Limits retries to a share of the traffic, so that they cannot overload a failing cluster."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     leader:
-                      description: "leader detection; a word is a preset"
+                      description: "How the proxy finds the leader (primary), so that it can send writes there and reads to replicas. A single word names a preset, such as `etcd`."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                 postgres:
@@ -257,7 +257,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     consistency:
-                      description: "which reads replicas may answer"
+                      description: "How fresh a replica must be to answer a read. By default, all queries run on the primary."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     users_secret:
@@ -265,7 +265,7 @@ spec:
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     idle_timeout:
-                      description: "closes sessions that have had no transaction for this long"
+                      description: "Closes a session that has run no transaction for this long."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                 secrets_for:
