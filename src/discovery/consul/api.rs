@@ -26,6 +26,20 @@ pub(super) struct Api<'a> {
 impl Api<'_> {
     /// The instances and their index, as soon as that exceeds `index`, or after `wait`.
     pub(super) async fn instances(&self, index: u64, wait: Duration) -> Result<(Vec<Instance>, u64), String> {
+        // The token is read once, because the rights of a new token cannot explain an empty list that the previous one got.
+        let mut headers = self.headers.clone();
+        if let Some(file) = &self.settings.token_file {
+            headers.insert(AUTHORIZATION, bearer(file).await?);
+        }
+        let with_token = Api {
+            server: self.server,
+            headers: &headers,
+            settings: self.settings,
+        };
+        with_token.query(index, wait).await
+    }
+
+    async fn query(&self, index: u64, wait: Duration) -> Result<(Vec<Instance>, u64), String> {
         let service = &self.settings.service;
         let target = format!(
             "/v1/health/service/{}?index={index}&wait={}ms",
@@ -97,9 +111,6 @@ impl Api<'_> {
             .body(Full::new(body));
         let mut request = request.map_err(|error| error.to_string())?;
         request.headers_mut().clone_from(self.headers);
-        if let Some(file) = &self.settings.token_file {
-            request.headers_mut().insert(AUTHORIZATION, bearer(file).await?);
-        }
         let response = self.server.fetch(request, MAX_BYTES).await;
         response.map_err(|error| format!("Consul at {}: {error}", self.server))
     }
