@@ -26,7 +26,15 @@ pub(crate) struct Options {
 }
 
 pub(crate) async fn run(options: Options) -> Result<ExitCode> {
-    let source = Source::new(&api::client().await?, options.controller).await?;
+    let client = api::client().await?;
+    if let Some(namespace) = &options.namespace
+        && is_missing(&client, namespace).await
+    {
+        return Err(format!(
+            "namespace {namespace:?} does not exist; `kubectl get namespaces` lists those that do"
+        ));
+    }
+    let source = Source::new(&client, options.controller).await?;
     let overview = source.overview(options.namespace.as_deref()).await?;
     overview.print_notes();
     let findings = overview.findings();
@@ -36,4 +44,17 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     };
     drop(writeln!(std::io::stdout(), "{text}"));
     Ok(status)
+}
+
+/// A misspelled namespace has no problems, and would pass forever. Users who may not read namespaces can still check theirs.
+async fn is_missing(client: &kube::Client, namespace: &str) -> bool {
+    let is_name = !namespace.is_empty()
+        && namespace
+            .bytes()
+            .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    !is_name
+        || matches!(
+            api::get(client, &format!("/api/v1/namespaces/{namespace}")).await,
+            Ok(None)
+        )
 }

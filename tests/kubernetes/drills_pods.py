@@ -145,6 +145,8 @@ def unprotected(lab: MeshLab) -> None:
         done = subprocess.run(["bellwether-gateway", "check", "-n", "older"], capture_output=True, text=True, check=False)
         return done.returncode, done.stdout + done.stderr
 
+    status, said = check()
+    lab.check("`check` refuses a namespace that does not exist", status == 1 and "does not exist" in said, said)
     lab.namespace("older", meshed=False)
     lab.start(pod("older/store-0"))
     lab.becomes("control: outside the mesh, the pod is no problem", check, (0, "No problem found.\n"))
