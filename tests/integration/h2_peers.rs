@@ -190,7 +190,7 @@ async fn switched(endpoint: SocketAddr) -> (SocketAddr, watch::Sender<bool>) {
 
 fn with_workers(endpoint: SocketAddr, pool: &str) -> String {
     format!(
-        "listeners: {{ web: '127.0.0.1:0' }}\nruntime: {{ worker_threads: 4 }}\nroutes: [{{ cluster: app }}]\n\
+        "listeners: {{ web: '127.0.0.1:0' }}\nruntime: {{ overload: off, worker_threads: 4 }}\nroutes: [{{ cluster: app }}]\n\
          clusters: {{ app: {{ endpoints: ['{endpoint}'], protocol: http2, connection_pool: {{ {pool} }} }} }}\n"
     )
 }

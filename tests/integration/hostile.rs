@@ -354,7 +354,7 @@ async fn a_stream_that_nobody_reads_stops_no_other(version: Version) {
         drop(write(&mut send, Bytes::from(vec![b'x'; LENGTH]), true).await);
     };
     let upstream = H2Upstream::each(large);
-    let one_worker = "runtime: { worker_threads: 1, drain: { min: 1ms, max: 1s } }\n";
+    let one_worker = "runtime: { overload: off, worker_threads: 1, drain: { min: 1ms, max: 1s } }\n";
     let config = with("", "    protocol: http2\n", &[upstream.address()]) + one_worker;
     let proxy = proxy_over(version, &config).await;
     let mut client = H2::connect(proxy.streams()).await;
@@ -389,7 +389,7 @@ async fn an_upload_that_stands_still_stops_no_other(version: Version) {
             crate::support::h2::echo(request, respond).await;
         }
     });
-    let one_worker = "runtime: { worker_threads: 1, drain: { min: 1ms, max: 1s } }\n";
+    let one_worker = "runtime: { overload: off, worker_threads: 1, drain: { min: 1ms, max: 1s } }\n";
     let config = with("", "    protocol: http2\n", &[upstream.address()]) + one_worker;
     let proxy = proxy_over(version, &config).await;
     let mut client = H2::connect(proxy.streams()).await;

@@ -17,7 +17,8 @@ fn config(workers: usize, protocol: &str, pool: &str, endpoint: SocketAddr) -> S
     let cluster = format!(
         "    protocol: {protocol}\n    connect_timeout: 20s\n    limits: {{ queue_timeout: 20s }}\n    connection_pool: {{ idle_timeout: 10m, {pool} }}\n"
     );
-    with("    retry: off\n", &cluster, &[endpoint]) + &format!("runtime: {{ worker_threads: {workers} }}\n")
+    with("    retry: off\n", &cluster, &[endpoint])
+        + &format!("runtime: {{ overload: off, worker_threads: {workers} }}\n")
 }
 
 /// Lets all `clients` at once send so many `requests` each.

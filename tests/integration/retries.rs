@@ -528,7 +528,7 @@ async fn a_connection_that_is_given_back_serves_who_waits_for_a_new_one() {
     let listener = socket.listen(0).expect("a queue of one");
     let address = listener.local_addr().expect("bound");
     let mut config = with("", "    connect_timeout: 20s\n", &[address]);
-    config.push_str("runtime: { worker_threads: 1 }\n");
+    config.push_str("runtime: { overload: off, worker_threads: 1 }\n");
     let proxy = proxy(&config).await;
     let mut first = Client::connect(proxy.web()).await;
     first.send("GET /first HTTP/1.1\r\nhost: x\r\n\r\n").await;

@@ -10,7 +10,7 @@ use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, soon};
 
-const ONE_WORKER: &str = "runtime: { worker_threads: 1, drain: { min: 1ms, max: 1s } }\n";
+const ONE_WORKER: &str = "runtime: { overload: off, worker_threads: 1, drain: { min: 1ms, max: 1s } }\n";
 
 /// Clusters named as their upstreams answer.
 fn clusters(upstreams: &[(&str, &Upstream)]) -> String {
@@ -397,7 +397,7 @@ async fn the_default_policy_reaches_every_endpoint() {
 async fn endpoint_weights_count() {
     let (light, heavy) = (Upstream::named("light"), Upstream::named("heavy"));
     let config = format!(
-        "runtime: {{ worker_threads: 1, drain: {{ min: 1ms, max: 1s }} }}\nlisteners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: app\nclusters:\n  app:\n    \
+        "runtime: {{ overload: off, worker_threads: 1, drain: {{ min: 1ms, max: 1s }} }}\nlisteners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: app\nclusters:\n  app:\n    \
          load_balancing: round_robin\n    slow_start: off\n    endpoints:\n      - {{ address: {}, weight: 1 }}\n      - {{ address: {}, weight: 3 }}\n",
         light.address(),
         heavy.address()

@@ -35,7 +35,8 @@ where
 
 async fn eight_workers(cluster: &str, endpoint: SocketAddr) -> (Proxy, Vec<Client>) {
     let cluster = format!("{cluster}    protocol: http1\n    connection_pool: {{ idle_timeout: 10m }}\n");
-    let proxy = proxy(&(with("", &cluster, &[endpoint]) + "runtime: { worker_threads: 8 }\n")).await;
+    let proxy =
+        proxy(&(with("", &cluster, &[endpoint]) + "runtime: { overload: off, worker_threads: 8 }\n")).await;
     let clients = join_all((0..16).map(|_| Client::connect(proxy.web()))).await;
     (proxy, clients)
 }
@@ -226,7 +227,7 @@ async fn numbered() -> SocketAddr {
 
 async fn one_worker(cluster: &str) -> Proxy {
     let config = with("", &format!("{TLS}{cluster}"), &[numbered().await]);
-    proxy(&(config + "runtime: { worker_threads: 1 }\n")).await
+    proxy(&(config + "runtime: { overload: off, worker_threads: 1 }\n")).await
 }
 
 /// Begins a request. Returns the number of its connection to the endpoint, and what keeps it open.
@@ -285,7 +286,8 @@ async fn a_burst_leaves_as_many_idle_connections_as_with_http_1() {
         }
     })
     .await;
-    let proxy = proxy(&(with("", TLS, &[endpoint]) + "runtime: { worker_threads: 1 }\n")).await;
+    let proxy =
+        proxy(&(with("", TLS, &[endpoint]) + "runtime: { overload: off, worker_threads: 1 }\n")).await;
     let mut clients = Vec::new();
     for _ in 0..BURST {
         let mut client = Client::connect(proxy.web()).await;

@@ -589,7 +589,7 @@ async fn a_web_socket_finds_its_way_to_a_service_that_prefers_http_2() {
             ca.ca().display()
         );
         with("", &cluster, &[upstream.address()])
-            + "runtime: { worker_threads: 1, drain: { min: 1ms, max: 1s } }\n"
+            + "runtime: { overload: off, worker_threads: 1, drain: { min: 1ms, max: 1s } }\n"
     };
     let any = proxy(&config("")).await;
     for _ in 0..3 {
