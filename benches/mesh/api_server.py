@@ -114,8 +114,8 @@ class Handler(BaseHTTPRequestHandler):
     def review(self, token: str, audiences: list[str]) -> Json:
         self.server.reviews += 1
         if token == "viewer":
-            user = {"username": "system:serviceaccount:system:bellwether-gateway-viewer", "uid": "2"}
-            return {"authenticated": True, "audiences": audiences, "user": user}
+            viewer = {"username": "system:serviceaccount:system:bellwether-gateway-viewer", "uid": "2"}
+            return {"authenticated": True, "audiences": audiences, "user": viewer}
         namespace, name = token.split("/")
         pod = json.loads(self.server.objects["pods"][namespace, name][1])
         extra = {"authentication.kubernetes.io/pod-name": [name], "authentication.kubernetes.io/pod-uid": [pod["metadata"]["uid"]]}
