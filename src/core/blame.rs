@@ -168,9 +168,9 @@ impl Repeat {
     pub const fn name(self) -> &'static str {
         match self {
             Self::No => "no",
-            Self::Free => "yes, whatever the method",
-            Self::FreeIfUnsent => "if nothing had been sent, or if it may be repeated",
-            Self::Paid => "if it may be repeated",
+            Self::Free => "yes, for any method",
+            Self::FreeIfUnsent => "if nothing was sent yet, or the request is safe to repeat",
+            Self::Paid => "if the request is safe to repeat",
         }
     }
 }
@@ -210,34 +210,42 @@ impl Ending {
     #[must_use]
     pub const fn title(self) -> &'static str {
         match self {
-            Self::ClientLeft => "the client leaves before the head of the answer",
-            Self::ClientLeftAnswer => "the client leaves while the answer runs",
-            Self::ClientFailed => "the client stops sending, breaks its upload off, or breaks the protocol",
-            Self::ClientStoppedReading => "the client does not read its answer for `idle_timeout`",
+            Self::ClientLeft => "the client disconnects before the response headers arrive",
+            Self::ClientLeftAnswer => "the client disconnects during the response",
+            Self::ClientFailed => "the client stops sending, aborts its upload, or violates the protocol",
+            Self::ClientStoppedReading => "the client stops reading the response for `idle_timeout`",
             Self::ClientDeadlineShort => {
-                "the client's own deadline ends sooner than three times what the endpoint usually takes"
+                "the client's own deadline expires in less than three times the endpoint's usual latency"
             }
             Self::ConnectFailed => "the connection is refused, or the endpoint cannot be reached",
-            Self::ConnectTimeout => "no connection within `connect_timeout`",
+            Self::ConnectTimeout => "no connection is established within `connect_timeout`",
             Self::TlsFailed => "the TLS handshake with the endpoint fails",
-            Self::StaleConnection => "a kept connection ends just as it is used",
-            Self::BrokeBeforeHead => "the connection or stream breaks before the answer",
-            Self::BrokeWithOthers => "the same for further requests on that connection",
-            Self::Answered => "any answer outside `failure_when`, 4xx included",
-            Self::AnsweredFailure => "a status or gRPC code in `failure_when`",
-            Self::AskedForLess => "429, `RESOURCE_EXHAUSTED`, 503 with `Retry-After`",
-            Self::NotProcessed => "the endpoint says that it has not processed the request",
-            Self::RefusedFurtherOn => "another Bellwether further on refuses this client or request",
-            Self::Malformed => "the answer is not valid HTTP",
-            Self::TimedOut => "the endpoint has the request and does not answer within `timeout`",
-            Self::AttemptTimedOut => "the same for `per_try_timeout`",
-            Self::Silent => "the endpoint is ejected for its silence while it has the request",
-            Self::BrokeOff => "the answer breaks off within 10 s of its head",
-            Self::BrokeOffLate => "the answer or stream breaks off later than that",
-            Self::Switched => "an upgrade is accepted, whatever ends it later",
-            Self::EndedByProxy => "`idle_timeout`, `max_duration`, drain, memory, another leader",
-            Self::NotAsked => "the proxy refuses the request, or has no endpoint to ask",
-            Self::Copy => "a hedge or mirror is not needed any more",
+            Self::StaleConnection => "the endpoint closes a pooled connection just as it is reused",
+            Self::BrokeBeforeHead => "the connection or stream breaks before the response headers arrive",
+            Self::BrokeWithOthers => {
+                "a shared connection breaks, and the failure was already counted for another request"
+            }
+            Self::Answered => "the response does not match `failure_when`, even if it is a 4xx",
+            Self::AnsweredFailure => "the response's status or gRPC code matches `failure_when`",
+            Self::AskedForLess => {
+                "the endpoint signals overload with 429, `RESOURCE_EXHAUSTED`, or 503 with `Retry-After`"
+            }
+            Self::NotProcessed => "the endpoint reports that it did not process the request",
+            Self::RefusedFurtherOn => "an upstream Bellwether proxy rejects this client or request",
+            Self::Malformed => "the response is not valid HTTP",
+            Self::TimedOut => "the endpoint receives the request but does not respond within `timeout`",
+            Self::AttemptTimedOut => {
+                "the endpoint receives the request but does not respond within `per_try_timeout`"
+            }
+            Self::Silent => "the endpoint is ejected as unresponsive while the request is waiting for it",
+            Self::BrokeOff => "the response is cut off within 10 s of its headers",
+            Self::BrokeOffLate => "the response or stream is cut off 10 s or more after its headers",
+            Self::Switched => "the endpoint accepts a protocol upgrade, however the connection ends later",
+            Self::EndedByProxy => {
+                "the proxy ends it for `idle_timeout`, `max_duration`, a drain, low memory or a leader change"
+            }
+            Self::NotAsked => "the proxy rejects the request, or has no endpoint to send it to",
+            Self::Copy => "a hedged or mirrored request is no longer needed",
         }
     }
 }

@@ -15,13 +15,13 @@ pub fn policy_crd() -> String {
         "type": "object",
         "required": ["group", "kind", "name"],
         "properties": {
-            "group": name("gateway.networking.k8s.io; networking.k8s.io for an Ingress; empty for a Service or Namespace"),
+            "group": name("The target's API group: empty for a Service or Namespace, networking.k8s.io for an Ingress, and otherwise gateway.networking.k8s.io."),
             "kind": {
                 "type": "string",
                 "enum": ["Gateway", "HTTPRoute", "GRPCRoute", "TLSRoute", "TCPRoute", "Ingress", "Service", "Namespace"],
             },
-            "name": name("name of an object in the namespace of the policy, or of that namespace"),
-            "sectionName": name("name of a rule of a route, or of a port of a Service"),
+            "name": name("The target's name. The target must be in the policy's namespace, or be that namespace."),
+            "sectionName": name("Limits the policy to the route rule or Service port with this name."),
         },
         // A target that nothing can match would be left unprotected without a word.
         "x-kubernetes-validations": [{
@@ -35,21 +35,21 @@ pub fn policy_crd() -> String {
         "properties": {
             "targetRefs": { "type": "array", "minItems": 1, "maxItems": 16, "items": target },
             "route": block(
-                "Settings for a Gateway, route or Ingress; in a mesh also for a Service or Namespace.",
+                "Traffic settings for a Gateway, route or Ingress or, in a mesh, a Service or Namespace.",
                 &["policy", "listener.tcp"],
                 permitted::outer_keys(permitted::ROUTE),
             ),
-            "cluster": block("Settings for a Service.", &["cluster"], permitted::outer_keys(permitted::CLUSTER)),
+            "cluster": block("Settings for a Service's endpoints, such as load balancing and health checks.", &["cluster"], permitted::outer_keys(permitted::CLUSTER)),
             "postgres": block(
-                "In a mesh: sidecars serve calls to the Service as a listener for PostgreSQL does.",
+                "In a mesh, makes the callers' sidecars act as PostgreSQL proxies for the Service.",
                 &["listener.postgres"],
                 permitted::outer_keys(permitted::POSTGRES),
             ),
             "secrets_for": {
                 "type": "array",
-                "description": "The pods that get the passwords of `cluster` and `postgres`. Other callers are refused.",
+                "description": "The service accounts whose pods receive the passwords that `cluster` and `postgres` refer to. Other callers are refused.",
                 "maxItems": 256,
-                "items": name("NAMESPACE/ACCOUNT; `*` stands for either part"),
+                "items": name("A service account as NAMESPACE/ACCOUNT, where either part can be `*`."),
             },
         },
     });
@@ -83,7 +83,7 @@ pub fn policy_crd() -> String {
                 ],
                 "schema": { "openAPIV3Schema": {
                     "type": "object",
-                    "description": "Settings of Bellwether for the objects in `targetRefs`.",
+                    "description": "Applies Bellwether settings to the objects listed in `targetRefs`.",
                     "required": ["spec"],
                     "properties": { "spec": spec, "status": status },
                 } },
@@ -103,9 +103,9 @@ fn block(description: &str, tables: &[&str], permitted: impl Iterator<Item = &'s
         let row = named.flat_map(|table| &table.rows).find(|row| row.key == key);
         let own = match key {
             "rules" => {
-                "for a Service or Namespace: who may make some requests; a list of `match` and `allow`"
+                "Per-request access rules for a Service or Namespace, each with a `match` and an `allow`."
             }
-            "users_secret" => "a Secret with a password under the name of each role",
+            "users_secret" => "The name of a Secret that maps each database role to its password.",
             _ => "",
         };
         row.map_or(own, |row| row.doc.trim())
