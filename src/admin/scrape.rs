@@ -41,7 +41,12 @@ async fn respond(text: ScrapeStream, coding: Option<ContentCoding>) -> io::Resul
     let (coding, encoder) = coding
         .and_then(|coding| Some((coding, BodyEncoder::new(coding)?)))
         .unzip();
-    let body = match (Rendering { text, encoder }).next_chunk().await? {
+        let rendering = Rendering {
+        text,
+        chunk: String::new(),
+        encoder,
+    };
+    let body = match rendering.next_chunk().await? {
         (whole, None) => Body::from(whole),
         (first, Some(rest)) => streamed(first, rest),
     };
@@ -85,7 +90,9 @@ fn streamed(first: Bytes, rest: Rendering) -> Body {
 }
 
 struct Rendering {
-    text: ScrapeStream,
+        text: ScrapeStream,
+    /// Reused for all chunks. A new buffer would grow through many sizes, and the allocator keeps memory for each size on each thread.
+    chunk: String,
     encoder: Option<BodyEncoder>,
 }
 
@@ -100,11 +107,11 @@ impl Rendering {
     }
 
     fn render(&mut self) -> io::Result<Bytes> {
-        let text = self.text.next().unwrap_or_default();
+        self.text.read_into(&mut self.chunk);
         let Some(encoder) = &mut self.encoder else {
-            return Ok(text.into());
+            return Ok(Bytes::copy_from_slice(self.chunk.as_bytes()));
         };
-        encoder.input().write_all(text.as_bytes())?;
+        encoder.input().write_all(self.chunk.as_bytes())?;
         if self.text.is_finished() {
             encoder.finish()?;
         }

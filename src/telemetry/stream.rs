@@ -84,14 +84,12 @@ impl ScrapeStream {
     /// True if it is known that no further chunk follows.
     pub fn is_finished(&self) -> bool {
         self.metrics.is_empty()
-    }
-}
+        }
 
-impl Iterator for ScrapeStream {
-    type Item = String;
+    /// Replaces the text in `chunk` with the next chunk, which is empty after the last one.
+    pub fn read_into(&mut self, chunk: &mut String) {
+        chunk.clear();
 
-    fn next(&mut self) -> Option<String> {
-        let mut chunk = String::new();
         while chunk.len() < self.chunk_size
             && let Some(&metric) = self.metrics.front()
         {
@@ -114,6 +112,15 @@ impl Iterator for ScrapeStream {
                 self.metrics.pop_front();
             }
         }
+            }
+}
+
+impl Iterator for ScrapeStream {
+    type Item = String;
+
+    fn next(&mut self) -> Option<String> {
+        let mut chunk = String::new();
+        self.read_into(&mut chunk);
         (!chunk.is_empty()).then_some(chunk)
     }
 }
