@@ -36,6 +36,11 @@ class SmallFile(Files):
     traffic = load.Traffic("/static/small.css")
 
 
+class MediumFile(Files):
+    title = "a file of 100 kB, HTTP/1.1: CPU per request"
+    traffic, warm_up = load.Traffic("/static/medium.js", connections=16), 1_000
+
+
 class FileOverTls(Files, Tls):
     title = "a file of 100 kB, HTTP/2 over TLS: CPU per request"
     traffic, warm_up = load.Traffic("/static/medium.js", connections=16, streams=8, tls=True), 1_000

@@ -70,6 +70,8 @@ ALL = [
     quiet.WaitingStreams,
     quiet.WakeUps,
     content.SmallFile,
+    content.MediumFile,
+
     content.FileOverTls,
     content.LargeFile,
     content.SlowUploads,

@@ -10,11 +10,15 @@ use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::task::{Context, Poll, ready};
 
+use rustix::net::{SendFlags, send};
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
 use tokio::io::Interest;
+use tokio::net::TcpStream;
 
 use super::io::Io;
 
+/// Length from which a body is spliced. Below it, the further system calls cost about as much as copying.
+pub const SPLICE_FROM: u64 = 64 * 1024;
 /// Greatest number of bytes in a pipe.
 const PIPE_BYTES: usize = 512 * 1024;
 /// Greatest number of pipes of a worker. Bounds the descriptors and the kernel memory that slow clients can hold.
@@ -127,27 +131,12 @@ impl Spliced {
     }
 
     fn poll_splice(&mut self, cx: &mut Context<'_>, to: &Io) -> Poll<io::Result<usize>> {
-        let (Some(pipe), Some(stream)) = (&self.pipe, to.as_tcp()) else {
+        let Some(pipe) = &self.pipe else {
             return Poll::Ready(Err(io::ErrorKind::Unsupported.into()));
         };
-        let count = loop {
-            ready!(stream.poll_write_ready(cx))?;
-            let write = || {
-                Ok(splice(
-                    &pipe.read,
-                    None,
-                    stream,
-                    None,
-                    self.length,
-                    SpliceFlags::NONBLOCK,
-                )?)
-            };
-            match stream.try_io(Interest::WRITABLE, write) {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-                Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                written => break written?,
-            }
-        };
+        let count = ready!(poll_socket(cx, to, |socket| {
+            splice(&pipe.read, None, socket, None, self.length, SpliceFlags::NONBLOCK)
+        }))?;
         self.length -= count;
         if self.length == 0 {
             SPARE.set(self.pipe.take());
@@ -156,12 +145,37 @@ impl Spliced {
     }
 }
 
+/// Writes bytes that spliced ones follow at once. The kernel holds them back until then, which saves a packet.
+pub fn poll_write_head(cx: &mut Context<'_>, to: &mut Io, head: &[u8]) -> Poll<io::Result<usize>> {
+    let result = poll_socket(cx, to, |socket| {
+        send(socket, head, SendFlags::MORE | SendFlags::NOSIGNAL)
+    });
+    to.written(result)
+}
+
+/// Calls `write` when a plain connection has room.
+fn poll_socket(
+    cx: &mut Context<'_>,
+    to: &Io,
+    write: impl Fn(&TcpStream) -> rustix::io::Result<usize>,
+) -> Poll<io::Result<usize>> {
+    let socket = to.as_tcp().ok_or(io::ErrorKind::Unsupported)?;
+    loop {
+        ready!(socket.poll_write_ready(cx))?;
+        match socket.try_io(Interest::WRITABLE, || Ok(write(socket)?)) {
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+            Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+            written => return Poll::Ready(written),
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::{TcpListener, TcpStream};
+    use tokio::net::TcpListener;
 
     use super::*;
 

@@ -15,7 +15,7 @@ use crate::disk::{Disk, DiskCall};
 /// Bytes that are passed on before the other tasks of the worker get their turn.
 const TURN: usize = 1 << 20;
 
-/// A file of more than one piece.
+/// A file that is too large to be read together with its head.
 #[derive(Debug)]
 pub(crate) struct FileBody {
     disk: Disk,

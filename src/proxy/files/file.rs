@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_core::Moment;
-use bellwether_net::splice::Spliced;
+use bellwether_net::splice::{SPLICE_FROM, Spliced};
 use bytes::Bytes;
 use rustix::io::{ReadWriteFlags, preadv2};
 use xxhash_rust::xxh3::Xxh3Default;
@@ -17,7 +17,7 @@ use super::medium::Medium;
 use super::memo::{self, Memo};
 
 /// Bytes that are read at a time, and that a slow client keeps in memory.
-pub(super) const PIECE: u64 = 128 * 1024;
+const PIECE: u64 = 128 * 1024;
 /// Largest file that is read for its tag.
 const MOST_HASHED: u64 = 8 << 20;
 /// The years 2001 to 9999. HTTP has no later dates. Earlier ones are the placeholders of build tools, from whose age a browser
@@ -105,6 +105,12 @@ impl OpenFile {
         self.scan(0..self.length, access, |piece| hasher.update(piece))?;
         HASHES.insert(self.identity, hasher.digest());
         Ok(hasher.digest())
+    }
+
+        /// True if a part is too long for one piece, or is cheaper to splice than to read.
+    pub(super) fn is_streamed(&self, part: &Range<u64>) -> bool {
+        let length = part.end - part.start;
+        length > PIECE || (length >= SPLICE_FROM && self.medium != Medium::Other)
     }
 
     /// Reads the first piece of `part`.

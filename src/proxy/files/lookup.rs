@@ -12,7 +12,7 @@ use http::{HeaderValue, Method, Response, StatusCode, header};
 use percent_encoding::percent_decode_str;
 
 use super::conditions::{self, Selection};
-use super::file::{Access, OpenFile, PIECE};
+use super::file::{Access, OpenFile};
 use super::folder::Folder;
 
 /// Codings of compressed copies with their endings, the preferred first.
@@ -34,7 +34,7 @@ pub(super) enum FoundBy {
 pub(super) struct Found {
     pub(super) by: FoundBy,
     pub(super) response: Response<Bytes>,
-    /// Content of more than one piece, which is not in the response.
+    /// Content that is streamed, and therefore not in the response.
     pub(super) unread: Option<(OpenFile, Range<u64>)>,
 }
 
@@ -138,7 +138,7 @@ impl Lookup<'_> {
             head = head.header(header::LAST_MODIFIED, httpdate::fmt_http_date(date));
         }
         let (content, unread) = match part.filter(|_| self.method != Method::HEAD) {
-            Some(part) if part.end - part.start > PIECE => {
+            Some(part) if file.is_streamed(&part) => {
                 // Only before the head can a disk that hangs or fails still give an error status.
                 file.read(part.start..part.start + 1, self.access)?;
                 (Bytes::new(), Some((file, part)))

@@ -12,10 +12,9 @@ use super::encode;
 use super::head::Framing;
 use crate::{BodyError, Content};
 use bellwether_net::Io;
-use bellwether_net::splice::Spliced;
+use bellwether_net::splice::{self, SPLICE_FROM, Spliced};
 
-/// Length from which a body is spliced; below it the further system calls cost more than copying.
-const SPLICE_FROM: u64 = 128 * 1024;
+
 /// Data of this size or less is copied behind the head or the chunk prefix, so that one system call sends both.
 const COPY_BELOW: usize = 8 * 1024;
 
@@ -190,7 +189,9 @@ impl Output {
     /// Writes everything to `io` and flushes it.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>, io: &mut Io) -> Poll<io::Result<()>> {
         while !self.flat.is_empty() || !self.chunk.is_empty() || !self.tail.is_empty() {
-            let count = if self.chunk.is_empty() && self.tail.is_empty() {
+            let count = if !self.spliced.is_empty() {
+                ready!(splice::poll_write_head(cx, io, &self.flat))?
+            } else if self.chunk.is_empty() && self.tail.is_empty() {
                 ready!(Pin::new(&mut *io).poll_write(cx, &self.flat))?
             } else {
                 let slices = [
