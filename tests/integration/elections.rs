@@ -156,6 +156,11 @@ impl Beliefs {
         self.0.lock().is_empty()
     }
 
+        /// The service that has most recently heard that it leads.
+    fn latest(&self) -> Option<usize> {
+        self.0.lock().last().map(|belief| belief.service)
+    }
+
     async fn follow(
         &self,
         service: usize,
@@ -233,20 +238,27 @@ async fn survives(registry: &str, signal: impl Fn(Signal)) {
         proxies.push(in_front_of(&services, registry).await);
     }
     let beliefs = Beliefs::begin(&services, &proxies);
-    eventually("the first one hears that it leads", || !beliefs.is_empty()).await;
-    let longer = Duration::from_millis(2700);
+        let longer = Duration::from_millis(2700);
     for round in 0..2 {
-        let leads = leader(&proxies[0]).await;
-        let place = services
-            .iter()
-            .position(|service| service.address() == leads)
-            .expect("one of them");
+                // The registry's pause causes an election. If its winner were stopped before it heard of that, no change would be recorded.
+        let informed = async {
+            loop {
+                let leads = leader(&proxies[0]).await;
+                match beliefs.latest() {
+                    Some(place) if services[place].address() == leads => return (place, leads),
+                    _ => sleep(Duration::from_millis(20)).await,
+                }
+            }
+        };
+        let (place, leads) = soon("the leader hears that it leads", informed).await;
         services[place].is_stopped.send_replace(true);
+
         eventually_async("another one leads", || async {
             let group = group(&proxies[0]).await;
             group["phase"] == "steady" && group["leader"]["endpoint"] != *leads
         })
         .await;
+                eventually("its successor hears of it", || beliefs.latest() != Some(place)).await;
         works(&proxies[1]).await;
         services[place].is_stopped.send_replace(false);
 
