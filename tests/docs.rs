@@ -340,7 +340,7 @@ fn every_scenario_has_its_tests() {
 #[test]
 fn every_ending_is_documented() {
     let mut table = String::from(
-        "| how it ends | caused by | the endpoint | the route | sent again |\n|---|---|---|---|---|\n",
+        "| what happens | caused by | the endpoint | the route | retry allowed |\n|---|---|---|---|---|\n",
     );
     for ending in Ending::ALL {
         let blame = blame(*ending);

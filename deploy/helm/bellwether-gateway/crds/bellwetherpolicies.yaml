@@ -35,7 +35,7 @@ spec:
       schema:
         openAPIV3Schema:
           type: object
-          description: "Settings of Bellwether for the objects in `targetRefs`."
+          description: "Applies Bellwether settings to the objects listed in `targetRefs`."
           required:
             - spec
           properties:
@@ -58,7 +58,7 @@ spec:
                       group:
                         type: string
                         maxLength: 253
-                        description: "gateway.networking.k8s.io; networking.k8s.io for an Ingress; empty for a Service or Namespace"
+                        description: "The target's API group: empty for a Service or Namespace, networking.k8s.io for an Ingress, and otherwise gateway.networking.k8s.io."
                       kind:
                         type: string
                         enum:
@@ -73,17 +73,17 @@ spec:
                       name:
                         type: string
                         maxLength: 253
-                        description: "name of an object in the namespace of the policy, or of that namespace"
+                        description: "The target's name. The target must be in the policy's namespace, or be that namespace."
                       sectionName:
                         type: string
                         maxLength: 253
-                        description: "name of a rule of a route, or of a port of a Service"
+                        description: "Limits the policy to the route rule or Service port with this name."
                     x-kubernetes-validations:
                       - rule: "self.group == (self.kind in ['Service', 'Namespace'] ? '' : self.kind == 'Ingress' ? 'networking.k8s.io' : 'gateway.networking.k8s.io')"
                         message: "group must be empty for a Service or Namespace, networking.k8s.io for an Ingress, and otherwise gateway.networking.k8s.io"
                 route:
                   type: object
-                  description: "Settings for a Gateway, route or Ingress; in a mesh also for a Service or Namespace."
+                  description: "Traffic settings for a Gateway, route or Ingress or, in a mesh, a Service or Namespace."
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     timeout:
@@ -183,12 +183,12 @@ spec:
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     rules:
-                      description: "for a Service or Namespace: who may make some requests; a list of `match` and `allow`"
+                      description: "Per-request access rules for a Service or Namespace, each with a `match` and an `allow`."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                 cluster:
                   type: object
-                  description: "Settings for a Service."
+                  description: "Settings for a Service's endpoints, such as load balancing and health checks."
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     load_balancing:
@@ -253,7 +253,7 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                 postgres:
                   type: object
-                  description: "In a mesh: sidecars serve calls to the Service as a listener for PostgreSQL does."
+                  description: "In a mesh, makes the callers' sidecars act as PostgreSQL proxies for the Service."
                   x-kubernetes-preserve-unknown-fields: true
                   properties:
                     consistency:
@@ -261,7 +261,7 @@ spec:
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     users_secret:
-                      description: "a Secret with a password under the name of each role"
+                      description: "The name of a Secret that maps each database role to its password."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     idle_timeout:
@@ -270,12 +270,12 @@ spec:
                       x-kubernetes-preserve-unknown-fields: true
                 secrets_for:
                   type: array
-                  description: "The pods that get the passwords of `cluster` and `postgres`. Other callers are refused."
+                  description: "The service accounts whose pods receive the passwords that `cluster` and `postgres` refer to. Other callers are refused."
                   maxItems: 256
                   items:
                     type: string
                     maxLength: 253
-                    description: "NAMESPACE/ACCOUNT; `*` stands for either part"
+                    description: "A service account as NAMESPACE/ACCOUNT, where either part can be `*`."
             status:
               type: object
               x-kubernetes-preserve-unknown-fields: true
