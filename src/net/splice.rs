@@ -10,10 +10,8 @@ use std::ops::Range;
 use std::os::fd::{BorrowedFd, OwnedFd};
 use std::task::{Context, Poll, ready};
 
-use rustix::net::{SendFlags, send};
 use rustix::pipe::{PipeFlags, SpliceFlags, fcntl_setpipe_size, pipe_with, splice};
 use tokio::io::Interest;
-use tokio::net::TcpStream;
 
 use super::io::Io;
 
@@ -131,12 +129,27 @@ impl Spliced {
     }
 
     fn poll_splice(&mut self, cx: &mut Context<'_>, to: &Io) -> Poll<io::Result<usize>> {
-        let Some(pipe) = &self.pipe else {
+        let (Some(pipe), Some(stream)) = (&self.pipe, to.as_tcp()) else {
             return Poll::Ready(Err(io::ErrorKind::Unsupported.into()));
         };
-        let count = ready!(poll_socket(cx, to, |socket| {
-            splice(&pipe.read, None, socket, None, self.length, SpliceFlags::NONBLOCK)
-        }))?;
+        let count = loop {
+            ready!(stream.poll_write_ready(cx))?;
+            let write = || {
+                Ok(splice(
+                    &pipe.read,
+                    None,
+                    stream,
+                    None,
+                    self.length,
+                    SpliceFlags::NONBLOCK,
+                )?)
+            };
+            match stream.try_io(Interest::WRITABLE, write) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
+                written => break written?,
+            }
+        };
         self.length -= count;
         if self.length == 0 {
             SPARE.set(self.pipe.take());
@@ -145,37 +158,12 @@ impl Spliced {
     }
 }
 
-/// Writes bytes that spliced ones follow at once. The kernel holds them back until then, which saves a packet.
-pub fn poll_write_head(cx: &mut Context<'_>, to: &mut Io, head: &[u8]) -> Poll<io::Result<usize>> {
-    let result = poll_socket(cx, to, |socket| {
-        send(socket, head, SendFlags::MORE | SendFlags::NOSIGNAL)
-    });
-    to.written(result)
-}
-
-/// Calls `write` when a plain connection has room.
-fn poll_socket(
-    cx: &mut Context<'_>,
-    to: &Io,
-    write: impl Fn(&TcpStream) -> rustix::io::Result<usize>,
-) -> Poll<io::Result<usize>> {
-    let socket = to.as_tcp().ok_or(io::ErrorKind::Unsupported)?;
-    loop {
-        ready!(socket.poll_write_ready(cx))?;
-        match socket.try_io(Interest::WRITABLE, || Ok(write(socket)?)) {
-            Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
-            Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-            written => return Poll::Ready(written),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    use tokio::net::TcpListener;
+    use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
 

@@ -107,10 +107,10 @@ impl OpenFile {
         Ok(hasher.digest())
     }
 
-        /// True if a part is too long for one piece, or is cheaper to splice than to read.
-    pub(super) fn is_streamed(&self, part: &Range<u64>) -> bool {
+    /// True if a part is too long for one piece, or is cheaper to splice than to read.
+    pub(super) fn is_streamed(&self, part: &Range<u64>, can_splice: bool) -> bool {
         let length = part.end - part.start;
-        length > PIECE || (length >= SPLICE_FROM && self.medium != Medium::Other)
+        length > PIECE || (can_splice && length >= SPLICE_FROM && self.medium != Medium::Other)
     }
 
     /// Reads the first piece of `part`.

@@ -44,6 +44,8 @@ pub(super) struct Lookup<'a> {
     pub(super) method: &'a Method,
     pub(super) headers: &'a Headers,
     pub(super) access: Access,
+    /// True if the client's connection carries the content unchanged, without TLS or frames.
+    pub(super) can_splice: bool,
 }
 
 impl Lookup<'_> {
@@ -138,7 +140,7 @@ impl Lookup<'_> {
             head = head.header(header::LAST_MODIFIED, httpdate::fmt_http_date(date));
         }
         let (content, unread) = match part.filter(|_| self.method != Method::HEAD) {
-            Some(part) if file.is_streamed(&part) => {
+            Some(part) if file.is_streamed(&part, self.can_splice) => {
                 // Only before the head can a disk that hangs or fails still give an error status.
                 file.read(part.start..part.start + 1, self.access)?;
                 (Bytes::new(), Some((file, part)))

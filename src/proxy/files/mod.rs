@@ -92,11 +92,13 @@ async fn look_up(
     let rewritten = request.entered.rewritten(cx, request.route)?;
     let target = rewritten.as_deref().unwrap_or_else(|| request.entered.path());
     let path = target.split_once('?').map_or(target, |(path, _)| path);
+    let can_splice = cx.peer.tls.is_none() && cx.version < http::Version::HTTP_2;
     let cached = Lookup {
         rules,
         method: &cx.method,
         headers,
         access: Access::Cached,
+        can_splice,
     };
     if let Ok(found) = cached.find(path) {
         return Ok(Ok(found));
@@ -112,6 +114,7 @@ async fn look_up(
             method: &method,
             headers: &headers,
             access: Access::Blocking,
+            can_splice,
         };
         blocking.find(&path)
     });

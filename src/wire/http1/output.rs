@@ -12,7 +12,7 @@ use super::encode;
 use super::head::Framing;
 use crate::{BodyError, Content};
 use bellwether_net::Io;
-use bellwether_net::splice::{self, SPLICE_FROM, Spliced};
+use bellwether_net::splice::{SPLICE_FROM, Spliced};
 
 
 /// Data of this size or less is copied behind the head or the chunk prefix, so that one system call sends both.
@@ -189,9 +189,7 @@ impl Output {
     /// Writes everything to `io` and flushes it.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>, io: &mut Io) -> Poll<io::Result<()>> {
         while !self.flat.is_empty() || !self.chunk.is_empty() || !self.tail.is_empty() {
-            let count = if !self.spliced.is_empty() {
-                ready!(splice::poll_write_head(cx, io, &self.flat))?
-            } else if self.chunk.is_empty() && self.tail.is_empty() {
+            let count = if self.chunk.is_empty() && self.tail.is_empty() {
                 ready!(Pin::new(&mut *io).poll_write(cx, &self.flat))?
             } else {
                 let slices = [
