@@ -397,6 +397,7 @@ async fn workers_read_small_files_themselves_and_copy_no_large_one() {
     for (start, length, is_read) in [
         (start(), 10_000, true),
         (without_calls(start(), "ENOSYS openat2"), 10_000, false),
+        (start(), 100_000, false),
         (start(), 3_000_000, false),
         (without_calls(start(), "EPERM splice"), 3_000_000, true),
     ] {
