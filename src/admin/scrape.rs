@@ -41,7 +41,7 @@ async fn respond(text: ScrapeStream, coding: Option<ContentCoding>) -> io::Resul
     let (coding, encoder) = coding
         .and_then(|coding| Some((coding, BodyEncoder::new(coding)?)))
         .unzip();
-        let rendering = Rendering {
+    let rendering = Rendering {
         text,
         chunk: String::new(),
         encoder,
@@ -90,7 +90,7 @@ fn streamed(first: Bytes, rest: Rendering) -> Body {
 }
 
 struct Rendering {
-        text: ScrapeStream,
+    text: ScrapeStream,
     /// Reused for all chunks. A new buffer would grow through many sizes, and the allocator keeps memory for each size on each thread.
     chunk: String,
     encoder: Option<BodyEncoder>,

@@ -84,7 +84,7 @@ impl ScrapeStream {
     /// True if it is known that no further chunk follows.
     pub fn is_finished(&self) -> bool {
         self.metrics.is_empty()
-        }
+    }
 
     /// Replaces the text in `chunk` with the next chunk, which is empty after the last one.
     pub fn read_into(&mut self, chunk: &mut String) {
@@ -112,7 +112,7 @@ impl ScrapeStream {
                 self.metrics.pop_front();
             }
         }
-            }
+    }
 }
 
 impl Iterator for ScrapeStream {

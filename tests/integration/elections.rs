@@ -156,7 +156,7 @@ impl Beliefs {
         self.0.lock().is_empty()
     }
 
-        /// The service that has most recently heard that it leads.
+    /// The service that has most recently heard that it leads.
     fn latest(&self) -> Option<usize> {
         self.0.lock().last().map(|belief| belief.service)
     }
@@ -238,9 +238,9 @@ async fn survives(registry: &str, signal: impl Fn(Signal)) {
         proxies.push(in_front_of(&services, registry).await);
     }
     let beliefs = Beliefs::begin(&services, &proxies);
-        let longer = Duration::from_millis(2700);
+    let longer = Duration::from_millis(2700);
     for round in 0..2 {
-                // The registry's pause causes an election. If its winner were stopped before it heard of that, no change would be recorded.
+        // The registry's pause causes an election. If its winner were stopped before it heard of that, no change would be recorded.
         let informed = async {
             loop {
                 let leads = leader(&proxies[0]).await;
@@ -258,7 +258,7 @@ async fn survives(registry: &str, signal: impl Fn(Signal)) {
             group["phase"] == "steady" && group["leader"]["endpoint"] != *leads
         })
         .await;
-                eventually("its successor hears of it", || beliefs.latest() != Some(place)).await;
+        eventually("its successor hears of it", || beliefs.latest() != Some(place)).await;
         works(&proxies[1]).await;
         services[place].is_stopped.send_replace(false);
 

@@ -14,7 +14,6 @@ use crate::{BodyError, Content};
 use bellwether_net::Io;
 use bellwether_net::splice::{SPLICE_FROM, Spliced};
 
-
 /// Data of this size or less is copied behind the head or the chunk prefix, so that one system call sends both.
 const COPY_BELOW: usize = 8 * 1024;
 
