@@ -71,7 +71,6 @@ ALL = [
     quiet.WakeUps,
     content.SmallFile,
     content.MediumFile,
-
     content.FileOverTls,
     content.LargeFile,
     content.SlowUploads,
