@@ -229,6 +229,44 @@ async fn tunnels_and_streams_follow_the_rules_of_their_route() {
 }
 
 #[tokio::test]
+async fn a_tunnel_ends_when_its_authentication_request_changes() {
+    let (app, auth) = (lasting(), Upstream::named("auth"));
+    let config = |staff: &str, site: &str| {
+        format!(
+            "listeners: {{ web: '127.0.0.1:0' }}
+routes:
+  - {{ match: {{ path: /staff }}, cluster: app, allow: {{ forward_auth: {{ cluster: auth, path: /staff, {staff} }} }} }}
+  - {{ cluster: app, allow: {{ forward_auth: {{ cluster: auth, path: /site, {site} }} }} }}
+clusters: {{ app: {{ endpoints: ['{}'] }}, auth: {{ endpoints: ['{}'] }} }}
+",
+            app.address(),
+            auth.address()
+        )
+    };
+    let proxy = proxy(&config("", "")).await;
+    let open = async |path| tunnel(Client::connect(proxy.web()).await, path, "").await;
+    for change in [
+        "host: admins.example",
+        "method: POST",
+        "headers: { x-group: admins }",
+    ] {
+        for (after, changed, unchanged) in [
+            (config(change, ""), "/staff", "/"),
+            (config("", change), "/", "/staff"),
+        ] {
+            // `/Staff` has to pass the rules of both routes.
+            let (mut changed, mut both, mut unchanged) =
+                (open(changed).await, open("/Staff").await, open(unchanged).await);
+            proxy.reload(&after).await;
+            changed.is_closed().await;
+            both.is_closed().await;
+            echoes(&mut unchanged).await;
+            proxy.reload(&config("", "")).await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_connection_to_an_endpoint_ends_with_the_trust_in_its_authority() {
     let (app, mut ca, other) = (lasting(), Authority::new("ca"), Authority::new("other"));
     let endpoint = tls::in_front_of(app.address(), &ca.issue("app", &["app.internal"]));

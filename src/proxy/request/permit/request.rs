@@ -168,17 +168,12 @@ impl RequestPermit {
         let Some(own) = cx.route() else {
             return true;
         };
-        let passed = self.admitted_by.and_then(|index| rules_of(own)?.get(index));
-        let asked = passed.and_then(|passed| own.question_to(passed.login.as_ref()?));
+        let passed = self.admitted_by.and_then(|index| RouteRule::at(own, index));
         let admits = |route: &Route, client| {
             rules_of(route).is_none_or(|rules| {
                 rules.iter().any(|rule| {
                     rule.admits_indexed(client, cx.view.facts.peer.as_deref())
-                        && self.meets(rule, passed, since_epoch)
-                        && rule
-                            .login
-                            .as_ref()
-                            .is_none_or(|login| route.question_to(login) == asked)
+                        && self.meets(RouteRule { route, rule }, passed, since_epoch)
                 })
             })
         };
@@ -268,16 +263,17 @@ impl RequestPermit {
         }
         let admissions =
             (cx.route.zip(self.admitted_by).into_iter()).chain(self.further_admissions.iter().copied());
-        let passed = admissions.map(|(route, entry)| rules_of(cx.view.route(route)?)?.get(entry));
-        let passed: Vec<Option<&AccessRule>> = passed.chain([None]).collect();
-        let admits = |rule: &AccessRule| {
+        let passed = admissions.map(|(route, entry)| RouteRule::at(cx.view.route(route)?, entry));
+        let passed: Vec<Option<RouteRule<'_>>> = passed.chain([None]).collect();
+        let admits = |route: &Route, rule: &AccessRule| {
             rule.admits_indexed(cx.client_ip, cx.view.facts.peer.as_deref())
-                && passed.iter().any(|passed| self.meets(rule, *passed, since_epoch))
+                && passed
+                    .iter()
+                    .any(|passed| self.meets(RouteRule { route, rule }, *passed, since_epoch))
         };
         further_routes
             .iter()
-            .filter_map(|route| rules_of(route))
-            .all(|rules| rules.iter().any(admits))
+            .all(|route| rules_of(route).is_none_or(|rules| rules.iter().any(|rule| admits(route, rule))))
     }
 
     fn view<'a>(&'a self, cx: &'a RequestCx, client_ip: IpAddr) -> RequestView<'a> {
@@ -299,15 +295,18 @@ impl RequestPermit {
     }
 
     /// True if the credentials of the request meet a rule, given what the rule that it has `passed` has verified.
-    fn meets(&self, rule: &AccessRule, passed: Option<&AccessRule>, since_epoch: Duration) -> bool {
+    fn meets(&self, current: RouteRule<'_>, passed: Option<RouteRule<'_>>, since_epoch: Duration) -> bool {
+        let rule = current.rule;
         let has_password = rule.users.as_ref().is_none_or(|users| {
             let both = passed
-                .and_then(|passed| passed.users.as_ref())
+                .and_then(|passed| passed.rule.users.as_ref())
                 .zip(BasicLogin::of(&self.headers));
             both.is_some_and(|(before, login)| users.file.agrees_on(&login.name, &before.file))
         });
         let has_token = rule.jwt.as_ref().is_none_or(|jwt| {
-            let both = passed.and_then(|passed| passed.jwt.as_ref()).zip(self.token());
+            let both = passed
+                .and_then(|passed| passed.rule.jwt.as_ref())
+                .zip(self.token());
             both.is_some_and(|(before, token)| {
                 let is_signed = match (&jwt.keys, &before.keys) {
                     (TokenKeys::Fetched(now), TokenKeys::Fetched(then)) => now.server.url == then.server.url,
@@ -318,11 +317,34 @@ impl RequestPermit {
                 is_signed && jwt.check(&token, since_epoch).is_ok() && jwt.permits(&token).is_ok()
             })
         });
-        let is_approved = rule.login.as_ref().is_none_or(|login| {
-            let before = passed.and_then(|passed| passed.login.as_ref());
-            before.is_some_and(|before| login.cluster == before.cluster && login.target == before.target)
-        });
+        let is_approved =
+            rule.login.is_none() || passed.is_some_and(|passed| current.sends_same_auth_request(passed));
         has_password && has_token && is_approved
+    }
+}
+
+/// An entry of `allow` together with its route, which stores the `method` and `headers` of the entry's `forward_auth`.
+#[derive(Clone, Copy)]
+struct RouteRule<'a> {
+    route: &'a Route,
+    rule: &'a AccessRule,
+}
+
+impl<'a> RouteRule<'a> {
+    fn at(route: &'a Route, index: usize) -> Option<Self> {
+        let rule = rules_of(route)?.get(index)?;
+        Some(Self { route, rule })
+    }
+
+    /// An authentication service may decide by any part of its request, so an approval carries over only to an identical request.
+    fn sends_same_auth_request(self, other: Self) -> bool {
+        let (Some(ours), Some(theirs)) = (&self.rule.login, &other.rule.login) else {
+            return false;
+        };
+        ours.cluster == theirs.cluster
+            && ours.target == theirs.target
+            && ours.host == theirs.host
+            && self.route.question_to(ours) == other.route.question_to(theirs)
     }
 }
 
