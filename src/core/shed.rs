@@ -294,11 +294,16 @@ pub struct OverloadGuard {
 struct HeldLevel {
     level: OverloadLevel,
     since: Moment,
+    /// The resource that was last in short supply. When all are normal again, none is the worst, so the recovery names this one.
+    cause: Option<OverloadCause>,
 }
 
 impl HeldLevel {
     fn observe(&mut self, sample: &ProcessSample, now: Moment) -> Option<LevelChange> {
         let (cause, reached) = sample.worst(0.0, 1.0);
+        if reached > OverloadLevel::Normal {
+            self.cause = Some(cause);
+        }
         let next = if reached > self.level {
             reached
         } else {
@@ -317,7 +322,7 @@ impl HeldLevel {
         let change = LevelChange {
             from: self.level,
             to: next,
-            cause,
+            cause: self.cause.unwrap_or(cause),
         };
         self.level = next;
         self.since = now;
@@ -379,7 +384,7 @@ pub struct LevelChange {
     pub from: OverloadLevel,
     /// Level now.
     pub to: OverloadLevel,
-    /// Resource that is worst now.
+    /// The resource that is worst now or, if all are normal, the last one that was not.
     pub cause: OverloadCause,
 }
 
@@ -659,6 +664,17 @@ mod tests {
                 to: OverloadLevel::High,
                 cause: OverloadCause::Lag
             })
+        );
+    }
+
+    #[test]
+    fn a_recovery_names_the_resource_that_was_short() {
+        let mut guard = OverloadGuard::new();
+        guard.observe(&lag(150), at(0));
+        let change = guard.observe(&ProcessSample::IDLE, at(5000)).unwrap();
+        assert_eq!(
+            (change.to, change.cause),
+            (OverloadLevel::Normal, OverloadCause::Lag)
         );
     }
 
