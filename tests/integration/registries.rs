@@ -553,7 +553,7 @@ async fn leadership_13_a_lease_of_kubernetes_ends_by_our_clock_whatever_is_writt
 }
 
 /// A member that keeps the highest epoch it has seen, as leadership's description says.
-fn with_a_fence(highest: u64) -> Upstream {
+fn with_a_fence(highest: u64, epoch_prefix: &'static str) -> Upstream {
     let highest = Arc::new(AtomicU64::new(highest));
     Upstream::each(move |mut peer| {
         let highest = Arc::clone(&highest);
@@ -564,7 +564,7 @@ fn with_a_fence(highest: u64) -> Upstream {
                 let term: u64 = term.unwrap_or(u64::MAX);
                 let before = highest.load(Ordering::SeqCst);
                 if term < before {
-                    let field = format!("x-bellwether-stale-epoch: k8s_lease;{before}.1000000\r\n");
+                    let field = format!("x-bellwether-stale-epoch: {epoch_prefix}{before}.1000000\r\n");
                     peer.answer(&request, 409, &field, b"").await?;
                 } else {
                     if term < u64::MAX {
@@ -580,8 +580,17 @@ fn with_a_fence(highest: u64) -> Upstream {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_that_is_deleted_and_made_again_keeps_nobody_from_writing() {
+    write_after_lease_is_recreated("k8s_lease;").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_service_may_report_its_highest_epoch_as_a_plain_number() {
+    write_after_lease_is_recreated("").await;
+}
+
+async fn write_after_lease_is_recreated(epoch_prefix: &'static str) {
     let api = Api::start();
-    let members = [with_a_fence(0), with_a_fence(3)];
+    let members = [0, 3].map(|highest| with_a_fence(highest, epoch_prefix));
     let [a, b] = &members;
     let leader = format!(
         "kubernetes_lease: {{ {KUBERNETES}, server: \"http://{}\" }}, max_age: 10m, hold: 20s",

@@ -274,6 +274,14 @@ pub fn seen_epoch(headers: &Headers) -> Option<Epoch> {
     headers.get(&STALE_EPOCH)?.as_str()?.parse().ok()
 }
 
+/// Like [`seen_epoch`], but also accepts a number without its kind, which then has the kind of the epoch that was `sent`.
+pub fn seen_epoch_after(headers: &Headers, sent: Option<Epoch>) -> Option<Epoch> {
+    seen_epoch(headers).or_else(|| {
+        let number = headers.get(&STALE_EPOCH)?.as_str()?;
+        format!("{};{number}", sent?.kind.name()).parse().ok()
+    })
+}
+
 fn contains(content: &[u8], text: &str) -> bool {
     !text.is_empty() && content.windows(text.len()).any(|part| part == text.as_bytes())
 }

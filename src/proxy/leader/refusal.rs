@@ -70,7 +70,8 @@ impl GroupRequest {
                 .failed_on_replica(cx, cluster, index, response)
                 .then_some(refusal);
         }
-        if is_followed && let Some(epoch) = refusals::seen_epoch(answer.headers) {
+        let sent = self.placement.routing().leader().map(|leader| leader.epoch);
+        if is_followed && let Some(epoch) = refusals::seen_epoch_after(answer.headers, sent) {
             self.placement
                 .leadership()
                 .group
