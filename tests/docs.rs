@@ -397,8 +397,8 @@ fn every_reason_is_documented() {
          page lists them, and explains when a client can safely retry. For example, a 503 with the header\n\
          `x-bellwether-rejected: breaker_open` was rejected by a circuit breaker, so no service has executed it.\n\n\
          The same word appears in the `x-bellwether-rejected` header, in the response body, in the `reason` field of the access\n\
-         log, and in the `reason` label of `bellwether_request_rejections_total`. The proxy never adds it to a response from\n\
-         your service, so the header also tells you where an error came from.\n\n\
+         log, and in the `reason` label of `bellwether_request_rejections_total`. The proxy never adds that header to a response from\n\
+         your service, so an error with the header came from the proxy.\n\n\
          The proxy's own responses carry an `x-request-id`, with which you can find the request in the access log. To add it to\n\
          your service's responses too, set `response_headers: { set: { x-request-id: \"{request_id}\" } }` on the route.\n\n\
          ## Whether a request can be retried\n\n\
@@ -416,7 +416,7 @@ fn every_reason_is_documented() {
          | `executed-unreplicated` | The write was executed, but [too few replicas](leadership.md#what-is-promised-of-writes) confirmed it in time. | Check later whether it has survived. |\n\
          | `executed-by-stale-leader` | A former leader executed the write, so the new leader may not have it. | Check later, and treat it as lost until you find it. |\n\n\
          If the proxy has retried a write and the service responds with 409 or 412, the outcome is also `unknown`, because the\n\
-         first attempt may have caused the conflict. The header is absent if the request was not valid HTTP, or if the response\n\
+         first attempt may have caused the conflict. `x-bellwether-outcome` is absent if the request was not valid HTTP, or if the response\n\
          broke off after it had begun.\n\n\
          ## All reasons\n\n\
          The table gives the HTTP status and the gRPC status code for each reason. \"Ended by\" is the `terminated_by` field of\n\
@@ -442,7 +442,7 @@ fn every_reason_is_documented() {
          - `overflow`, `queue_full` and `queue_timeout` come from [concurrency limits](resilience.md#concurrency-limits-and-queues), \
            and `overload` from [load shedding](overload.md).\n\
          - `fleet_unavailable` means that the Redis which the proxies share is unreachable, and `fleet.on_loss` is `reject`.\n\
-         - `max_duration` has the status 408 instead if the proxy was still waiting for the request body.\n\
+         - `max_duration` has the status 408 instead of 504 if the proxy was still waiting for the request body.\n\
          - `client_closed` is only recorded in logs and metrics, because the client is no longer there to receive it.\n\
          - `misdirected` means that the client sent the request on a TLS connection that it had opened for another host.\n\
          - `leader_conflict` indicates [split brain](leadership.md#split-brain). `epoch_regression` means that the leader's election \
@@ -456,7 +456,7 @@ fn every_reason_is_documented() {
          ## Invalid responses\n\n\
          If two HTTP parsers could interpret a service's response differently, the proxy rejects it with `upstream_protocol`. This\n\
          can be surprising, because a browser may accept the same response, and the service logs a success. `bellwether status`\n\
-         says what is wrong with it, and so does the proxy's log, once a minute for each endpoint:\n\n\
+         says what is wrong with the response. The proxy also logs this, once a minute for each endpoint:\n\n\
          ```text\n\
          bad_name: a field name is not a token, in line 3, header `X Powered By`\n\
          ```\n\n\
