@@ -83,6 +83,8 @@ have openssl || missing+=(openssl)
 [ "${1:-}" != --browser ] || have chromium || missing+=(chromium)
 python3 -m pip --version >/dev/null 2>&1 || missing+=(python3-pip)
 python3 -c 'import ensurepip' 2>/dev/null || missing+=(python3-venv)
+# Rotel, the collector for the tracing tests, links against Python's shared library, which Debian's interpreter does not need.
+compgen -G "/usr/lib/*/libpython3*.so.1.0" >/dev/null || missing+=(libpython3-dev)
 if [ "${#missing[@]}" -eq 0 ]; then
     echo "nothing is missing"
 elif have apt-get; then
