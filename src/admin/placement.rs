@@ -257,7 +257,7 @@ impl<'a> GroupReading<'a> {
             Basis::Leader(leader) => {
                 let left = leader.usable_until.since(self.now).as_secs_f64();
                 let mut why = format!(
-                    "leads in epoch {}, believed for {left:.1}s more",
+                    "leads in epoch {}, trusted for {left:.1}s more",
                     leader.epoch.number()
                 );
                 if (routing.operation, level) == (Operation::Read, ConsistencyLevel::Strong)
@@ -340,7 +340,7 @@ impl Placement {
         };
         for (index, member) in self.members.iter().enumerate() {
             let title = if index == 0 { "members" } else { "" };
-            let mistaken = if member.mistaken { " (not believed)" } else { "" };
+            let mistaken = if member.mistaken { " (not trusted)" } else { "" };
             _ = write!(text, "  {title:<8}{}  {}{mistaken}", member.address, member.role);
             let epoch = member.epoch.as_deref().map(epoch_number);
             for (what, value) in [("epoch", &epoch), ("position", &member.position)] {

@@ -155,7 +155,7 @@ fn list(all: &Leaders) -> String {
 fn standing(group: &GroupView) -> String {
     let mut line = match &group.leader {
         Some(leader) => format!(
-            "{} leads for {} in epoch {}",
+            "{} has been the leader for {}, in epoch {}",
             leader.endpoint.as_deref().unwrap_or("one that has left"),
             span(leader.leads_seconds),
             epoch_number(&leader.epoch)
@@ -244,7 +244,7 @@ fn member(endpoint: &GroupMemberView, is_conflict: bool) -> String {
         let why = if endpoint.foreign {
             "of another cluster"
         } else {
-            "not believed"
+            "not trusted"
         };
         _ = write!(line, " ({why})");
     }
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn a_conflict_labels_both_leaders_alike() {
-        for (is_stale, otherwise) in [(false, "leader"), (true, "leader (not believed)")] {
+        for (is_stale, otherwise) in [(false, "leader"), (true, "leader (not trusted)")] {
             let view = json!({ "address": "a", "role": "leader", "stale_claimant": is_stale, "foreign": false, "said": [] });
             let view = serde_json::from_value(view).unwrap();
             assert_eq!(member(&view, true), "leader (disputed); not heard");
@@ -323,7 +323,7 @@ mod tests {
         assert_eq!(
             text(&serde_json::from_value(group).unwrap()),
             "\
-db: b leads for 3.0s in epoch 2
+db: b has been the leader for 3.0s, in epoch 2
 why       it says so
 members   b  leader; http probe 0.1s ago: leader in epoch 2
 hold      requests waiting for a leader: 0 now, 16 in total

@@ -178,7 +178,7 @@ async fn the_command_line_says_who_leads_and_holds_writes() {
     let (code, said) = run(&proxy, &["leader", "app"]);
     assert_eq!(code, Some(0), "{said}");
     for part in [
-        &*format!("app: {leader} leads"),
+        &*format!("app: {leader} has been the leader"),
         " in epoch 4\n",
         "(http probe) that it is the leader in epoch 4, ",
         "requests waiting for a leader: 0 now, 0 in total",
@@ -187,7 +187,10 @@ async fn the_command_line_says_who_leads_and_holds_writes() {
         assert!(said.contains(part), "no {part:?} in\n{said}");
     }
     let (_, all) = run(&proxy, &["leader"]);
-    assert!(all.starts_with(&format!("app  {leader} leads")), "{all}");
+    assert!(
+        all.starts_with(&format!("app  {leader} has been the leader")),
+        "{all}"
+    );
 
     let order = ["leader", "app", "pause", "--max", "1m", "--reason", "disk swap"];
     let (code, said) = run(&proxy, &order);
