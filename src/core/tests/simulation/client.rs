@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use bellwether_core::Prng;
+use bellwether_core::breaker::Traits;
+use bellwether_core::outlier::RequestPattern;
+use bellwether_core::shed::Priority;
+use bellwether_core::{Prng, pages};
 
 use crate::world::Page;
 
@@ -36,9 +39,70 @@ pub struct Order {
     /// Key for hashing policies.
     pub key: u64,
     pub page: Page,
+    pub operation: Operation,
+    /// The [`Call`](crate::play::Call) that the request belongs to, by which the application knows it.
+    pub call: Option<u32>,
+    /// False if a server responds without a worker, as it may for static files and long polls.
+    pub needs_worker: bool,
+    /// The response has no length. Its client stays to the end once the first content has come.
+    pub is_stream: bool,
+    pub priority: Priority,
+}
+
+/// What the proxy's rules know about a request: its method, its URL and its caller.
+#[derive(Debug, Clone, Copy)]
+pub struct Operation {
+    pub page: pages::Page,
+    pub traits: Traits,
+    pub pattern: RequestPattern,
+    pub caller: u32,
+}
+
+impl Operation {
+    pub fn new(method: &str, target: &str, caller: u32) -> Self {
+        let (path, query) = match target.split_once('?') {
+            Some((path, query)) => (path, Some(query)),
+            None => (target, None),
+        };
+        Self {
+            page: pages::Page::of(method, path, query),
+            traits: Traits::of(method, path, caller),
+            pattern: RequestPattern::of(method, path, false),
+            caller,
+        }
+    }
+}
+
+impl Order {
+    /// A request that the application of the world responds to, and whose client waits as long as it takes.
+    pub fn new(method: &str, target: &str, caller: u32) -> Self {
+        Self {
+            get: method == "GET",
+            repeatable: method == "GET",
+            deadline: None,
+            leaves: None,
+            key: caller.into(),
+            page: Page::Fine,
+            operation: Operation::new(method, target, caller),
+            call: None,
+            needs_worker: true,
+            is_stream: false,
+            priority: Priority::Normal,
+        }
+    }
 }
 
 impl Clients {
+    /// For a world whose requests come from a [`Play`](crate::play::Play).
+    pub const NONE: Self = Self {
+        rate: 0.0,
+        posts: 0.0,
+        leavers: 0.0,
+        patience: None,
+        hurried: 0.0,
+        broken: (0.0, Page::Fine),
+    };
+
     pub fn draw(rng: &mut Prng) -> Self {
         Self {
             rate: [4.0, 8.0, 15.0, 30.0][rng.below(4) as usize],
@@ -60,7 +124,18 @@ impl Clients {
         let (share, broken) = self.broken;
         let is_broken = share > 0.0 && rng.chance(share);
         let millis = |rng: &mut Prng, most| Duration::from_millis(1 + u64::from(rng.below(most)));
+        let page = if is_broken { broken } else { Page::Fine };
+        let key = if is_broken {
+            0
+        } else {
+            1 + u64::from(rng.below(50))
+        };
         Order {
+            operation: page.operation(key as u32),
+            call: None,
+            needs_worker: true,
+            is_stream: false,
+            priority: Priority::Normal,
             get,
             // An idempotency key makes a POST repeatable.
             repeatable: get || rng.chance(0.1),
@@ -72,12 +147,8 @@ impl Clients {
                     millis(rng, most)
                 })
                 .or(self.patience),
-            key: if is_broken {
-                0
-            } else {
-                1 + u64::from(rng.below(50))
-            },
-            page: if is_broken { broken } else { Page::Fine },
+            key,
+            page,
         }
     }
 }

@@ -4,12 +4,15 @@ use std::time::Duration;
 
 use bellwether_core::balance::BalancePolicy;
 
-use crate::bounds::set_all;
 use crate::promise::defaults;
 use crate::proxy::Sim;
 use crate::settings::Settings;
 use crate::situations::{Script, run};
 use crate::world::Fault;
+
+fn set_all(sim: &mut Sim, fault: Fault) {
+    (0..sim.servers.len()).for_each(|server| sim.set_fault(server, fault));
+}
 
 /// Sum of `count` over 48 runs with different policies, sizes and rates.
 fn sum(change: impl Fn(&mut Settings), seconds: f64, script: Script<'_>, count: fn(&Sim) -> usize) -> usize {

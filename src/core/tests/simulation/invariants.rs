@@ -171,7 +171,10 @@ impl Watched {
             assert_eq!(before, after, "a late result decides nothing");
         } else if let Some(ticket) = held.ticket {
             self.under_way.retain(|(known, _)| *known != ticket);
-            self.judged += u32::from(outcome != AttemptOutcome::Ignored);
+            self.judged += u32::from(!matches!(
+                outcome,
+                AttemptOutcome::Ignored | AttemptOutcome::Pushback(_)
+            ));
         }
         self.changed(change, now, trace);
         self.check(now);
@@ -226,6 +229,17 @@ impl Watched {
         let change = self.breaker.sign_of_life(now);
         self.changed(change, now, trace);
         self.check(now);
+    }
+
+    /// Brings the next probe forward, after an endpoint has shown a sign of life or while the outage is young.
+    pub fn hasten(&mut self, sign_of_life: Moment, now: Moment, trace: &mut Trace) {
+        if self.state == BreakerState::Closed || !self.settings.is_for_outages() {
+            return;
+        }
+        let change = self.breaker.heed(sign_of_life, now);
+        self.changed(change, now, trace);
+        let change = self.breaker.hasten(&self.settings, now);
+        self.changed(change, now, trace);
     }
 
     /// Asserts that no permit is held.

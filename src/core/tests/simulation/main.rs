@@ -23,12 +23,13 @@
 #![allow(unreachable_pub, reason = "one binary; nothing is public")]
 #![cfg(not(loom))]
 
-mod bounds;
 mod client;
 mod costs;
+mod generated;
 mod hangs;
 mod invariants;
 mod nemesis;
+mod play;
 mod promise;
 mod proxy;
 mod settings;

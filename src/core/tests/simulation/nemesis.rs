@@ -38,12 +38,8 @@ pub fn run(sim: &mut Sim) {
     let storm = Duration::from_secs_f64((REQUESTS / sim.settings.clients.rate).clamp(30.0, 240.0));
     let recovery = sim.settings.recovery();
     sim.schedule(Duration::ZERO, Event::Arrive);
-    sim.schedule(TICK, Event::Second);
+    sim.start();
     for server in 0..sim.servers.len() {
-        if let Some(checks) = sim.settings.checks {
-            let first = checks.first_pause(&mut sim.rng);
-            sim.schedule(first, Event::Check(server));
-        }
         if sim.settings.beats.is_some() {
             let phase = Duration::from_secs_f64(sim.rng.unit());
             sim.schedule(phase, Event::Beat(server));

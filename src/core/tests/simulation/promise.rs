@@ -11,7 +11,6 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
-use bellwether_core::Moment;
 use bellwether_core::balance::BalancePolicy;
 use bellwether_core::breaker::BreakerSettings;
 use bellwether_core::health::HealthSettings;
@@ -405,7 +404,7 @@ fn no_read_is_sent_to_wait_behind_the_slow_page_of_a_single_worker() {
         settings.clients.patience = Some(Duration::from_secs(patience));
         let one_worker = |sim: &mut Sim| {
             for server in &mut sim.servers {
-                server.workers = vec![Moment::ZERO];
+                server.workers = Some(1);
             }
         };
         let runs = (0..4).map(|seed| run(settings.clone(), 120.0, &[(0.0, &one_worker)], seed));

@@ -1,6 +1,7 @@
 //! Configuration of a run: anything that the proxy would accept, drawn from the seed.
 
 use std::num::NonZeroU32;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use bellwether_core::balance::BalancePolicy;
@@ -37,6 +38,8 @@ pub struct Settings {
     pub has_long_bodies: bool,
     /// Response time of the servers of a situation.
     pub pace: Duration,
+    pub proxies: usize,
+    pub protects_from_overload: bool,
     /// The rule that a control does without.
     pub without: Option<Rule>,
 }
@@ -70,6 +73,8 @@ pub enum Rule {
     LastOneGoes,
     /// The last endpoint has no preference while it fails everything.
     LastOneFails,
+    /// The breaker tells requests apart by their operation and caller.
+    Traits,
 }
 
 impl Settings {
@@ -208,6 +213,8 @@ impl Settings {
             sidecars: rng.chance(0.2),
             has_long_bodies: false,
             pace: millis(20),
+            proxies: 1,
+            protects_from_overload: false,
             without: None,
         }
     }
@@ -241,7 +248,37 @@ impl Settings {
             sidecars: false,
             has_long_bodies: false,
             pace: millis(20),
+            proxies: 1,
+            protects_from_overload: false,
             without: None,
+        }
+    }
+
+    /// Everything that a cluster and a route have when a file names only the endpoints.
+    pub fn all_defaults(members: Vec<(u32, u8)>) -> Self {
+        Self {
+            timeout: seconds(60),
+            retry: &DEFAULT_RETRY,
+            route_breaker: Some(breaker::BreakerSettings::default()),
+            protects_from_overload: true,
+            members,
+            ..Self::usual(0, Clients::NONE)
+        }
+    }
+
+    /// The same cluster behind a plain proxy, with weighted round robin and one retry of a safe request whose connection failed.
+    pub fn plain(&self) -> Self {
+        Self {
+            policy: BalancePolicy::RoundRobin,
+            retry: &PLAIN_RETRY,
+            budget: None,
+            route_breaker: None,
+            outlier: None,
+            checks: None,
+            slow_start: None,
+            protects_from_overload: false,
+            without: Some(Rule::Wait),
+            ..self.clone()
         }
     }
 
@@ -272,6 +309,18 @@ impl Settings {
         self.timeout + self.window() + waits + seconds(45)
     }
 }
+
+static DEFAULT_RETRY: LazyLock<RetryPolicy> = LazyLock::new(usual_retry);
+
+pub static PLAIN_RETRY: LazyLock<RetryPolicy> = LazyLock::new(|| RetryPolicy {
+    on: RetryOn {
+        connect_failure: true,
+        refused_stream: true,
+        reset: true,
+        ..RetryOn::default()
+    },
+    ..usual_retry()
+});
 
 pub fn retry(policy: RetryPolicy) -> &'static RetryPolicy {
     Box::leak(Box::new(policy))

@@ -10,7 +10,6 @@ use bellwether_core::balance::BalancePolicy;
 use bellwether_core::{Prng, outlier, panic};
 
 use crate::client::Clients;
-use crate::invariants::TICK;
 use crate::proxy::{Event, Sim};
 use crate::settings::{Rule, Settings};
 use crate::world::{Fault, Page, Server};
@@ -38,13 +37,7 @@ pub fn run(settings: Settings, seconds: f64, script: Script<'_>, seed: u64) -> S
     let mut sim = Sim::new(settings, servers, Prng::new(seed), 60);
     sim.closes = sim.now.plus(Duration::from_secs_f64(seconds));
     sim.schedule(Duration::ZERO, Event::Arrive);
-    sim.schedule(TICK, Event::Second);
-    for server in (0..sim.servers.len())
-        .filter(|_| sim.settings.checks.is_some())
-        .collect::<Vec<_>>()
-    {
-        sim.schedule(TICK, Event::Check(server));
-    }
+    sim.start();
     for (at, _) in script {
         sim.schedule(Duration::from_secs_f64(*at), Event::Nemesis);
     }

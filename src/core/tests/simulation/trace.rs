@@ -87,6 +87,7 @@ pub struct Trace {
 }
 
 impl Trace {
+    /// A trace that keeps the last `length` notes, or ignores all of them if that is 0.
     pub fn new(length: usize) -> Self {
         Self {
             hash: 0xcbf2_9ce4_8422_2325,
@@ -97,6 +98,9 @@ impl Trace {
     }
 
     pub fn note(&mut self, now: Moment, note: Note) {
+        if self.length == 0 {
+            return;
+        }
         self.count += 1;
         let mut hasher = Fnv(self.hash);
         now.as_nanos().hash(&mut hasher);

@@ -2,11 +2,14 @@
 //!
 //! The invariants know the true state; the proxy sees only what a real proxy would.
 
+use std::collections::VecDeque;
 use std::time::Duration;
 
 use bellwether_core::health::{CheckFailure, CheckResult};
 use bellwether_core::heartbeat;
-use bellwether_core::{Moment, Prng, pages};
+use bellwether_core::{Moment, Prng};
+
+use crate::client::Operation;
 
 /// A fault of a server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -63,13 +66,69 @@ pub enum Page {
 
 impl Page {
     /// The page as the proxy knows it.
-    pub fn hash(self) -> pages::Page {
-        match self {
-            Self::Fine => pages::Page::of("GET", "/", None),
-            Self::Takes(_) => pages::Page::of("GET", "/search", Some("q=all")),
-            _ => pages::Page::of("GET", "/other", None),
+    pub fn operation(self, caller: u32) -> Operation {
+        let target = match self {
+            Self::Fine => "/",
+            Self::Takes(_) => "/search?q=all",
+            _ => "/other",
+        };
+        Operation::new("GET", target, caller)
+    }
+}
+
+/// The program that all servers run. The faults of a server come on top of what it does.
+pub trait Application {
+    /// Decides the response to a [`Call`](crate::play::Call), at the time in seconds at which `server` begins to work on it.
+    fn respond(&mut self, call: usize, server: usize, at: f64) -> Response;
+}
+
+#[derive(Debug, Clone, Copy)]
+pub struct Response {
+    pub status: u16,
+    /// Any status can be the correct one, and a 200 can be wrong.
+    pub is_correct: bool,
+    /// Seconds until the head, and from there to the end of the body.
+    pub head: f64,
+    pub body: f64,
+}
+
+impl Response {
+    pub const fn correct(status: u16, seconds: f64) -> Self {
+        Self {
+            status,
+            is_correct: true,
+            head: seconds,
+            body: 0.0,
         }
     }
+
+    pub const fn wrong(status: u16, seconds: f64) -> Self {
+        Self {
+            is_correct: false,
+            ..Self::correct(status, seconds)
+        }
+    }
+}
+
+/// What a server does with a request whose client has left.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OnDisconnect {
+    Continues,
+    /// It does not begin the work, but finishes what it has begun.
+    SkipsQueued,
+    Stops,
+}
+
+/// An attempt at a server.
+#[derive(Debug, Clone, Copy)]
+pub struct Job {
+    pub proxy: usize,
+    pub request: u32,
+    pub number: u16,
+    pub page: Page,
+    pub call: Option<u32>,
+    pub is_stream: bool,
+    pub arrived: Moment,
 }
 
 /// One server.
@@ -81,8 +140,12 @@ pub struct Server {
     unwell: Moment,
     /// The middle of its response times.
     pub pace: Duration,
-    /// Time at which each of its workers is free again; empty if it has any number of them.
-    pub workers: Vec<Moment>,
+    /// None if it works on any number of requests at once.
+    pub workers: Option<usize>,
+    pub on_disconnect: OnDisconnect,
+    /// The attempts that occupy a worker, and those that wait for one.
+    pub running: Vec<(u32, u16)>,
+    pub queue: VecDeque<Job>,
     /// Connections in the proxy's pool that ended with the last process.
     stale: u32,
     /// Until when the pool has not noticed.
@@ -112,15 +175,24 @@ pub enum Step {
     /// The connection broke before an answer.
     Reset,
     /// The head of the answer, with the seconds it asks to wait.
-    Head { status: u16, wait: Option<u8> },
+    Head {
+        status: u16,
+        wait: Option<u8>,
+        is_correct: bool,
+    },
+    /// The first content of a stream.
+    Content,
     /// The end of the answer.
     End,
     /// The answer broke off.
     Cut,
 }
 
-/// The steps of one request, each with the time since it was sent.
+/// The steps of one request, each with the time since the server began to work on it.
 pub type Plan = [Option<(Duration, Step)>; 3];
+
+/// Time that a connection or a request takes to reach a server.
+pub const NETWORK: Duration = Duration::from_micros(300);
 
 impl Server {
     pub fn new(pace: Duration, listed: bool) -> Self {
@@ -129,7 +201,10 @@ impl Server {
             since: Moment::ZERO,
             unwell: Moment::ZERO,
             pace,
-            workers: Vec::new(),
+            workers: None,
+            on_disconnect: OnDisconnect::Continues,
+            running: Vec::new(),
+            queue: VecDeque::new(),
             stale: 0,
             unnoticed: Moment::ZERO,
             listed,
@@ -201,84 +276,102 @@ impl Server {
         self.unnoticed = now.plus(Duration::from_secs(1));
     }
 
-    /// Determines the steps of a request that is sent now.
-    pub fn serve(&mut self, page: Page, now: Moment, rng: &mut Prng) -> Plan {
-        let mut plan = self.plan(page, now, rng);
-        if let Some(free_at) = self.workers.iter_mut().min() {
-            let queued = free_at.since(now);
-            for (after, _) in plan.iter_mut().skip(1).flatten() {
-                *after += queued;
-                *free_at = now.plus(*after);
-            }
-        }
-        plan
+    /// Forgets all requests, because the process has ended.
+    pub fn lose_work(&mut self) {
+        self.running.clear();
+        self.queue.clear();
     }
 
-    fn plan(&mut self, page: Page, now: Moment, rng: &mut Prng) -> Plan {
-        let connect = Duration::from_micros(100 + u64::from(rng.below(400)));
+    /// The first step of a request that is sent now. Only after [`Step::Seen`] does the server work on it.
+    pub fn receive(&mut self, now: Moment, rng: &mut Prng) -> Step {
         if self.stale > 0 && now < self.unnoticed && rng.chance(0.7) {
             self.stale -= 1;
-            let sent = rng.chance(0.7);
             // Of what had left the proxy the dead process has seen nothing.
-            return [Some((connect, Step::Stale { sent })), None, None];
-        }
-        let answer = connect + self.pace.mul_f64(0.5 + rng.unit());
-        let end = answer + self.pace.mul_f64(0.5 * rng.unit());
-        let mut percent = |share: u8| rng.below(100) < u32::from(share);
-        let seen = Some((connect, Step::Seen));
-        let head = |after, status| Some((after, Step::Head { status, wait: None }));
-        let whole = |status| [seen, head(answer, status), Some((end, Step::End))];
-        let waits = |status, wait| {
-            [
-                seen,
-                Some((answer, Step::Head { status, wait })),
-                Some((end, Step::End)),
-            ]
-        };
-        match (self.fault(now), page) {
-            (Fault::None, Page::Fails(status)) => return whole(status),
-            (Fault::None, Page::Resets) => return [seen, Some((answer, Step::Reset)), None],
-            (Fault::None, Page::Takes(millis)) => {
-                let late = Duration::from_millis(millis.into());
-                return [seen, head(answer + late, 200), Some((end + late, Step::End))];
-            }
-            (Fault::None, Page::OverQuota) => return waits(429, Some(60)),
-            _ => {}
+            return Step::Stale {
+                sent: rng.chance(0.7),
+            };
         }
         match self.fault(now) {
-            Fault::Refusing | Fault::Dead | Fault::Flapping(_) => {
-                [Some((connect, Step::Refused)), None, None]
-            }
-            Fault::Hanging => [seen, None, None],
-            Fault::HangsInPart(share) if percent(share) => [seen, None, None],
-            Fault::GoingAway => [Some((connect, Step::GoingAway)), None, None],
-            Fault::HalfDead => whole(503),
-            Fault::QuickErrors(status) => [seen, head(connect, status), Some((connect, Step::End))],
+            Fault::Refusing | Fault::Dead | Fault::Flapping(_) => Step::Refused,
+            Fault::GoingAway => Step::GoingAway,
+            _ => Step::Seen,
+        }
+    }
+
+    /// The response to a page, in a world without an application.
+    pub fn respond(&self, page: Page, now: Moment, rng: &mut Prng) -> Response {
+        let pace = self.pace.as_secs_f64();
+        let usual = Response {
+            body: pace * 0.5 * rng.unit(),
+            ..Response::correct(200, pace * (0.5 + rng.unit()))
+        };
+        match (self.fault(now), page) {
+            (Fault::None, Page::Fails(status)) => Response { status, ..usual },
+            (Fault::None, Page::OverQuota) => Response { status: 429, ..usual },
+            (Fault::None, Page::Takes(millis)) => Response {
+                head: usual.head + f64::from(millis) / 1e3,
+                ..usual
+            },
+            _ => usual,
+        }
+    }
+
+    /// Determines the steps of a request on which the work begins now, and which gets `response` unless a fault interferes.
+    pub fn plan(&self, job: &Job, response: Response, now: Moment, rng: &mut Prng) -> Plan {
+        let head_after = NETWORK + Duration::from_secs_f64(response.head);
+        let body = Duration::from_secs_f64(response.body);
+        let mut percent = |share: u8| rng.below(100) < u32::from(share);
+        let head = |after, status, wait, is_correct| {
+            Some((
+                after,
+                Step::Head {
+                    status,
+                    wait,
+                    is_correct,
+                },
+            ))
+        };
+        let error = |after, status, wait| [head(after, status, wait, false), Some((after, Step::End)), None];
+        let usual = |after: Duration, last| {
+            let wait = (job.page == Page::OverQuota && response.status == 429).then_some(60);
+            [
+                head(after, response.status, wait, response.is_correct),
+                job.is_stream.then_some((after, Step::Content)),
+                Some((after + body, last)),
+            ]
+        };
+        let reset = [Some((head_after, Step::Reset)), None, None];
+        match self.fault(now) {
+            Fault::None if job.page == Page::Resets => reset,
+            Fault::Hanging => [None; 3],
+            Fault::HangsInPart(share) if percent(share) => [None; 3],
+            Fault::HalfDead => error(head_after, 503, None),
+            Fault::QuickErrors(status) => error(NETWORK, status, None),
             Fault::Failing {
                 percent: share,
                 status,
-            } if percent(share) => whole(status),
-            Fault::ResetsHead(share) if percent(share) => [seen, Some((answer, Step::Reset)), None],
-            Fault::ResetsBody(share) if percent(share) => [seen, head(answer, 200), Some((end, Step::Cut))],
-            Fault::Stalling => [seen, head(answer, 200), None],
-            Fault::Overloaded(seconds) => waits(429, (seconds > 0).then_some(seconds)),
-            Fault::Unavailable => waits(503, Some(30)),
-            Fault::Slow(late) => {
-                let late = Duration::from_millis(late.into());
-                [seen, head(answer + late, 200), Some((end + late, Step::End))]
-            }
-            Fault::SlowChecks
-            | Fault::None
-            | Fault::Failing { .. }
-            | Fault::HangsInPart(_)
-            | Fault::ResetsHead(_)
-            | Fault::ResetsBody(_) => whole(200),
+            } if percent(share) => error(head_after, status, None),
+            Fault::ResetsHead(share) if percent(share) => reset,
+            Fault::ResetsBody(share) if percent(share) => usual(head_after, Step::Cut),
+            Fault::Stalling => [head(head_after, 200, None, false), None, None],
+            Fault::Overloaded(seconds) => error(head_after, 429, (seconds > 0).then_some(seconds)),
+            Fault::Unavailable => error(head_after, 503, Some(30)),
+            Fault::Slow(late) => usual(head_after + Duration::from_millis(late.into()), Step::End),
+            _ => usual(head_after, Step::End),
         }
     }
 
     /// Determines result and duration of a health check that is sent now.
     pub fn check(&self, timeout: Duration, now: Moment) -> (Duration, CheckResult) {
         let soon = Duration::from_millis(2);
+        // A check waits for a worker like any other request.
+        if self
+            .queue
+            .front()
+            .is_some_and(|job| now.since(job.arrived) > timeout)
+        {
+            return (timeout, CheckResult::Failed(CheckFailure::TimedOut));
+        }
         match self.fault(now) {
             Fault::Refusing | Fault::Dead | Fault::Flapping(_) => {
                 (soon, CheckResult::Failed(CheckFailure::Refused))

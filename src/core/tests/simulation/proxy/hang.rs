@@ -26,8 +26,13 @@ impl Sim {
             self.requests[id as usize] = Some(request);
             return;
         };
+        if request.order.is_stream && request.forwarded {
+            // Only a body with a length is expected to keep coming.
+            self.requests[id as usize] = Some(request);
+            return;
+        }
         let now = self.now;
-        let page = request.order.page.hash();
+        let page = request.order.operation.page;
         let left = Some(request.deadline.since(now));
         let is_held_back = !request.forwarded;
         let moves = self.with_watch(&mut request.attempts[place], |watch, waiting| {
@@ -75,27 +80,27 @@ impl Sim {
 impl WaitingAttempt for Waiting<'_> {
     fn load(&self) -> &Load {
         match self.sim.settings.has(Rule::Busy) {
-            true => &self.sim.endpoints[self.attempt.server].load,
+            true => &self.sim.proxy.endpoints[self.attempt.server].load,
             false => &self.sim.unread_load,
         }
     }
 
     fn ejection(&self) -> &Ejection {
-        &self.sim.endpoints[self.attempt.server].ejection
+        &self.sim.proxy.endpoints[self.attempt.server].ejection
     }
 
     fn pages(&self) -> &QuickPages {
-        &self.sim.pages
+        &self.sim.proxy.pages
     }
 
     fn usual_response_time(&self, now: Moment) -> Option<Duration> {
-        let endpoints = self.sim.endpoints.iter();
+        let endpoints = self.sim.proxy.endpoints.iter();
         let usable = endpoints.filter(|endpoint| endpoint.arbiter.availability().is_available());
         hang::usual_response_time(usable.filter_map(|endpoint| endpoint.load.response_time(now)))
     }
 
     fn is_compared(&self) -> bool {
-        self.sim.endpoints.len() > 1
+        self.sim.proxy.endpoints.len() > 1
             && self.sim.settings.outlier.is_some()
             && self.sim.settings.has(Rule::Silence)
     }
@@ -132,7 +137,7 @@ impl WaitingAttempt for Waiting<'_> {
             ..
         } = *self.attempt;
         let settings = self.sim.settings.outlier.expect("the attempt is compared");
-        let endpoint = &self.sim.endpoints[server];
+        let endpoint = &self.sim.proxy.endpoints[server];
         if trouble == Trouble::Silence {
             endpoint.load.seems_stuck();
         }

@@ -6,8 +6,11 @@
 //! `bellwether_core`.
 
 mod hang;
+mod overload;
+mod rejections;
 mod request;
 mod watch;
+mod workers;
 
 use std::cell::RefCell;
 use std::cmp::Reverse;
@@ -15,8 +18,9 @@ use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::arbiter::{Arbiter, Availability, Opinion, OpinionSource};
+use bellwether_core::arbiter::{Arbiter, Availability, AvailabilityChange, Opinion, OpinionSource};
 use bellwether_core::balance::{Balancer, Load, MemberSpec};
+use bellwether_core::blame::FIRST_LOOK;
 use bellwether_core::breaker::Force;
 use bellwether_core::budget::Budget;
 use bellwether_core::ejection::{Ejection, Probe};
@@ -28,6 +32,7 @@ use bellwether_core::last_response::LastResponse;
 use bellwether_core::limit::{Places, Seat};
 use bellwether_core::outlier::{
     Choice, EjectionDecision, EndpointStats, FailureStage, JudgedEndpoint, OutlierDetector, OutlierVerdict,
+    RequestPattern,
 };
 use bellwether_core::pages::QuickPages;
 use bellwether_core::panic::{self, Panic};
@@ -35,14 +40,14 @@ use bellwether_core::phi::{Detector, Liveness};
 use bellwether_core::pick::{self, Candidates};
 use bellwether_core::retry::{RetryState, RetryTarget, RetryVeto};
 use bellwether_core::self_health::{Score, SelfMeasurements};
-use bellwether_core::slow_start::SlowStart;
+use bellwether_core::slow_start::{self, SlowStart};
 use bellwether_core::{AttemptOutcome, Mode, Moment, Prng};
 
 use crate::client::Order;
 use crate::invariants::{Exile, Held, Ledger, TICK, Watched};
 use crate::settings::{Rule, Settings};
 use crate::trace::{Note, Trace};
-use crate::world::{Fault, Page, Server, Step};
+use crate::world::{Application, Fault, Server, Step};
 
 /// An answer that makes no progress for so long is over.
 const IDLE: Duration = Duration::from_secs(5);
@@ -57,19 +62,23 @@ pub struct Sim {
     pub score: Score,
     pub signs: SelfMeasurements,
     pub stats: Scores,
-    endpoints: Vec<Endpoint>,
-    balancer: Balancer,
-    outlier_detector: OutlierDetector,
-    panic: Panic,
-    breaker: Option<Watched>,
-    budget: Option<(Arc<Budget>, Ledger)>,
-    seats: Arc<Places>,
-    hedge: Hedge,
-    begun: u64,
-    hedged: u64,
+    /// Decides the responses to the requests that belong to a [`Call`](crate::play::Call).
+    pub application: Option<Box<dyn Application>>,
+    /// The ends of such requests, which the caller of [`Sim::advance`] has to take.
+    pub ended: VecDeque<Ended>,
+    /// The proxy whose event is being handled. [`Sim::enter`] exchanges it for one of the others.
+    proxy: Box<Proxy>,
+    #[expect(
+        clippy::vec_box,
+        reason = "a proxy is large, and is exchanged with almost every event"
+    )]
+    other_proxies: Vec<Box<Proxy>>,
     requests: Vec<Option<Box<Request>>>,
     alive: u32,
     queue: BinaryHeap<Reverse<Due>>,
+    /// Timers of requests, each with the time at which it enters the queue. Most requests have ended by then, which keeps the
+    /// queue short and the simulation fast.
+    timers: VecDeque<(Moment, u32, Due)>,
     order: u64,
     /// Counts among the invariants of a gentle world.
     pub gentle_losses: u32,
@@ -83,13 +92,46 @@ pub struct Sim {
     pub sent: Vec<u32>,
     /// No clients come after this.
     pub closes: Moment,
-    /// Records that a batch job has yet to send, one after the other; it is the only client.
-    pub batch: Option<VecDeque<Page>>,
     /// Requests with a good response.
     pub served: u64,
-    pages: QuickPages,
+    /// Last time at which the overload protection of a proxy was engaged.
+    pub last_engaged: Option<Moment>,
     /// Takes what the control of [`Rule::Busy`] keeps from the balancer.
     unread_load: Load,
+}
+
+/// What one proxy has learned. Proxies share nothing but the servers.
+struct Proxy {
+    index: usize,
+    endpoints: Vec<Endpoint>,
+    balancer: Balancer,
+    outlier_detector: OutlierDetector,
+    panic: Panic,
+    breaker: Option<Watched>,
+    budget: Option<(Arc<Budget>, Ledger)>,
+    seats: Arc<Places>,
+    hedge: Hedge,
+    begun: u64,
+    hedged: u64,
+    pages: QuickPages,
+    overload: overload::Overload,
+    /// Last time at which an endpoint joined or recovered.
+    sign_of_life: Moment,
+    /// Lower bound of the slow-start factors.
+    least_start: f32,
+}
+
+/// The end of a request, as its client sees it.
+#[derive(Debug, Clone, Copy)]
+pub struct Ended {
+    pub request: u32,
+    pub how: &'static str,
+    /// The server whose response the client got, and its status.
+    pub response: Option<(usize, u16)>,
+    /// The whole response has arrived, and is the one that the application should give.
+    pub is_correct: bool,
+    /// The overload protection has made the request wait.
+    pub was_held: bool,
 }
 
 /// Counts of results.
@@ -109,6 +151,8 @@ pub struct Scores {
     pub vetoed: u64,
     /// Ejections that were withheld.
     pub kept: u64,
+    /// Attempts that have waited long for a worker.
+    pub long_waits: u64,
 }
 
 struct Endpoint {
@@ -146,6 +190,7 @@ struct Trial {
 )]
 struct Request {
     order: Order,
+    proxy: usize,
     arrived: Moment,
     /// The last attempt was refused a connection.
     was_refused: bool,
@@ -172,6 +217,9 @@ struct Request {
     veto: Option<RetryVeto>,
     /// Number of servers that have really seen the request.
     seen: u32,
+    /// The server of the response that goes to the client, its status, and whether it is correct.
+    response: Option<(usize, u16, bool)>,
+    admission: overload::Admission,
 }
 
 enum Last {
@@ -185,6 +233,7 @@ enum Last {
     reason = "facts that are true or not on their own"
 )]
 struct Attempt {
+    request: u32,
     number: u16,
     server: usize,
     started: Moment,
@@ -201,6 +250,11 @@ struct Attempt {
     may_move: bool,
     /// 0 before the head.
     status: u16,
+    is_correct: bool,
+    /// Set while the response is yet to be compared with those of other endpoints.
+    pattern: Option<RequestPattern>,
+    /// The response is a stream, and nothing has followed its head.
+    awaits_content: bool,
 }
 
 /// An event of the simulation.
@@ -239,13 +293,28 @@ pub enum Event {
         result: CheckResult,
     },
     Beat(usize),
+    /// A worker has finished an attempt, or has noticed that its client left.
+    Worked {
+        server: usize,
+        request: u32,
+        number: u16,
+    },
+    /// The requests that the overload protection holds ask for a slot.
+    Admit,
+    /// The overload protection may refuse a request that it holds.
+    Shed(u32),
+    // The events from here on are handled by the caller of [`Sim::advance`].
     Nemesis,
     Heal,
+    Call(u32),
+    /// A request of a call has ended, and is in [`Sim::ended`].
+    Ended,
 }
 
 struct Due {
     at: Moment,
     order: u64,
+    proxy: usize,
     event: Event,
 }
 
@@ -280,32 +349,33 @@ impl Candidates for View<'_> {
     type Place = ();
 
     fn count(&self) -> usize {
-        self.sim.endpoints.len()
+        self.sim.proxy.endpoints.len()
     }
 
     fn takes_part(&self, index: usize) -> bool {
-        self.sim.endpoints[index].weight > 0
+        self.sim.proxy.endpoints[index].weight > 0
     }
 
     fn availability(&self, index: usize) -> Availability {
-        self.sim.endpoints[index].arbiter.availability()
+        self.sim.proxy.endpoints[index].arbiter.availability()
     }
 
     fn last_response(&self, index: usize) -> &LastResponse {
-        &self.sim.endpoints[index].last_response
+        &self.sim.proxy.endpoints[index].last_response
     }
 
     fn load(&self, index: usize) -> &Load {
-        &self.sim.endpoints[index].load
+        &self.sim.proxy.endpoints[index].load
     }
 
     fn share(&self, index: usize, now: Moment) -> f32 {
-        let arbiter = &self.sim.endpoints[index].arbiter;
+        let arbiter = &self.sim.proxy.endpoints[index].arbiter;
         let ramp = self.sim.settings.slow_start.map_or(1.0, |window| {
             if arbiter.entered() == Moment::ZERO {
                 1.0
             } else {
-                SlowStart { window }.factor(arbiter.entered(), now)
+                let factor = SlowStart { window }.factor(arbiter.entered(), now);
+                factor.max(self.sim.proxy.least_start)
             }
         });
         (ramp * arbiter.factor()).max(0.01)
@@ -317,7 +387,7 @@ impl Candidates for View<'_> {
 
     fn is_full(&self, index: usize) -> bool {
         let most = self.sim.settings.max_in_flight_per_endpoint;
-        most.is_some_and(|most| self.sim.endpoints[index].load.in_flight() >= most)
+        most.is_some_and(|most| self.sim.proxy.endpoints[index].load.in_flight() >= most)
     }
 
     fn take(&self, _: usize) -> Option<()> {
@@ -329,8 +399,13 @@ impl Candidates for View<'_> {
         settings.threshold > 0.0 && pick::census(self).is_panic(settings)
     }
 
+    fn may_be_due(&self) -> bool {
+        let mut endpoints = self.sim.proxy.endpoints.iter();
+        endpoints.any(|endpoint| !endpoint.arbiter.availability().is_available())
+    }
+
     fn try_probe(&self, index: usize, now: Moment, rng: &mut Prng) -> Option<Rights> {
-        let endpoint = &self.sim.endpoints[index];
+        let endpoint = &self.sim.proxy.endpoints[index];
         let mut rights = Rights {
             ejection: None,
             breaker: None,
@@ -365,11 +440,11 @@ impl Candidates for View<'_> {
     }
 
     fn is_failing(&self, index: usize, now: Moment) -> bool {
-        self.sim.endpoints[index].stats.has_just_failed(now)
+        self.sim.proxy.endpoints[index].stats.has_just_failed(now)
     }
 
     fn failures_in_a_row(&self, index: usize) -> u32 {
-        self.sim.endpoints[index].stats.failures_in_a_row()
+        self.sim.proxy.endpoints[index].stats.failures_in_a_row()
     }
 
     fn ejects_as_written(&self) -> bool {
@@ -382,7 +457,7 @@ impl Candidates for View<'_> {
     }
 
     fn try_trial(&self, index: usize, now: Moment) -> Option<Rights> {
-        let endpoint = &self.sim.endpoints[index];
+        let endpoint = &self.sim.proxy.endpoints[index];
         if !endpoint
             .arbiter
             .availability()
@@ -398,7 +473,9 @@ impl Candidates for View<'_> {
         let settings = &self.sim.settings.outlier.as_ref()?.ejection;
         self.before_its_time(
             index,
-            self.sim.endpoints[index].ejection.try_early(settings, now)?,
+            self.sim.proxy.endpoints[index]
+                .ejection
+                .try_early(settings, now)?,
             now,
         )
     }
@@ -406,7 +483,7 @@ impl Candidates for View<'_> {
 
 impl View<'_> {
     fn before_its_time(&self, index: usize, probe: Probe, now: Moment) -> Option<Rights> {
-        let endpoint = &self.sim.endpoints[index];
+        let endpoint = &self.sim.proxy.endpoints[index];
         let settings = &self.sim.settings.outlier.as_ref()?.ejection;
         let mut exile = endpoint.exile.borrow_mut();
         let ticket = exile.probes_early(settings.probe_timeout, now);
@@ -418,8 +495,8 @@ impl View<'_> {
     }
 }
 
-impl Sim {
-    pub fn new(settings: Settings, servers: Vec<Server>, rng: Prng, tail: usize) -> Self {
+impl Proxy {
+    fn new(index: usize, settings: &Settings, servers: &[Server]) -> Self {
         let keys: Vec<_> = (0..servers.len()).map(|index| index.to_be_bytes()).collect();
         let specs: Vec<_> = keys
             .iter()
@@ -465,7 +542,8 @@ impl Sim {
             })
             .collect();
         Self {
-            balancer: Balancer::new(settings.policy, &specs, 1)
+            index,
+            balancer: Balancer::new(settings.policy, &specs, 1 + index as u64)
                 .with_load_bound((!settings.has(Rule::KeysStay)).then_some(1.25)),
             breaker: settings
                 .route_breaker
@@ -474,6 +552,30 @@ impl Sim {
             budget: settings
                 .budget
                 .map(|settings| (Arc::new(Budget::new(settings.window)), Ledger::new(settings))),
+            endpoints,
+            outlier_detector: OutlierDetector::new(),
+            panic: Panic::new(),
+            seats: Arc::default(),
+            hedge: Hedge::new(),
+            begun: 0,
+            hedged: 0,
+            pages: QuickPages::default(),
+            overload: overload::Overload::default(),
+            sign_of_life: Moment::ZERO,
+            least_start: 0.0,
+        }
+    }
+}
+
+impl Sim {
+    pub fn new(settings: Settings, servers: Vec<Server>, rng: Prng, tail: usize) -> Self {
+        let proxy = |index| Box::new(Proxy::new(index, &settings, &servers));
+        Self {
+            application: None,
+            ended: VecDeque::new(),
+            proxy: proxy(0),
+            other_proxies: (1..settings.proxies).map(proxy).collect(),
+            sent: vec![0; servers.len()],
             settings,
             trace: RefCell::new(Trace::new(tail)),
             rng,
@@ -482,49 +584,98 @@ impl Sim {
             score: Score::WELL,
             signs: SelfMeasurements::default(),
             stats: Scores::default(),
-            endpoints,
-            outlier_detector: OutlierDetector::new(),
-            panic: Panic::new(),
-            seats: Arc::default(),
-            hedge: Hedge::new(),
-            begun: 0,
-            hedged: 0,
             requests: Vec::new(),
             alive: 0,
             queue: BinaryHeap::new(),
+            timers: VecDeque::new(),
             order: 0,
             gentle_losses: 0,
             homes: BTreeMap::new(),
             lost: Vec::new(),
             repeated: 0,
-            sent: vec![0; specs.len()],
             closes: Moment::FAR_FUTURE,
-            batch: None,
             served: 0,
-            pages: QuickPages::default(),
+            last_engaged: None,
             unread_load: Load::new(),
+        }
+    }
+
+    /// Makes this proxy the one that acts, and to which the events belong that are scheduled from now on.
+    pub fn enter(&mut self, proxy: usize) {
+        if let Some(other) = self.other_proxies.iter_mut().find(|other| other.index == proxy) {
+            std::mem::swap(&mut self.proxy, other);
+        }
+    }
+
+    /// Starts the timers of all proxies.
+    pub fn start(&mut self) {
+        for proxy in 0..self.settings.proxies {
+            self.enter(proxy);
+            self.schedule(TICK, Event::Second);
+            if let Some(checks) = self.settings.checks {
+                for server in 0..self.servers.len() {
+                    let first = checks.first_pause(&mut self.rng);
+                    self.schedule(first, Event::Check(server));
+                }
+            }
         }
     }
 
     pub fn schedule(&mut self, after: Duration, event: Event) {
         self.order += 1;
-        self.queue.push(Reverse(Due {
+        let due = Due {
             at: self.now.plus(after),
             order: self.order,
+            proxy: self.proxy.index,
             event,
-        }));
+        };
+        match event {
+            Event::Deadline(request)
+            | Event::Leave(request)
+            | Event::Look { request, .. }
+            | Event::Idle { request, .. }
+            | Event::PerTry { request, .. }
+                if after >= FIRST_LOOK =>
+            {
+                self.timers.push_back((self.now.plus(FIRST_LOOK), request, due));
+            }
+            _ => self.queue.push(Reverse(due)),
+        }
+    }
+
+    fn next_due(&mut self) -> Option<Due> {
+        while let Some((enters, ..)) = self.timers.front()
+            && self.queue.peek().is_none_or(|Reverse(next)| *enters <= next.at)
+        {
+            let (_, request, due) = self.timers.pop_front()?;
+            if self.requests[request as usize].is_some() {
+                self.queue.push(Reverse(due));
+            }
+        }
+        self.queue.pop().map(|Reverse(due)| due)
     }
 
     /// The next event that is not the proxy's own; `None` when it is quiet after the last client.
     pub fn advance(&mut self) -> Option<Event> {
         loop {
+            if !self.ended.is_empty() {
+                return Some(Event::Ended);
+            }
             if self.alive == 0 && self.now >= self.closes {
                 return None;
             }
-            let Reverse(Due { at, event, .. }) = self.queue.pop()?;
+            let Due { at, proxy, event, .. } = self.next_due()?;
             self.now = at;
+            self.enter(proxy);
             match event {
-                Event::Nemesis | Event::Heal => return Some(event),
+                Event::Nemesis | Event::Heal | Event::Call(_) | Event::Ended => return Some(event),
+                Event::Worked {
+                    server,
+                    request,
+                    number,
+                } => self.worked(server, request, number),
+                Event::Admit => self.admit_held(),
+                Event::Shed(request) => self.shed(request),
                 Event::Arrive => self.arrive(),
                 Event::Step {
                     request,
@@ -552,9 +703,9 @@ impl Sim {
 
     /// Endpoints that outlier detection compares: not those that an operator has taken out.
     fn compared(&self) -> Vec<usize> {
-        (0..self.endpoints.len())
+        (0..self.proxy.endpoints.len())
             .filter(|index| {
-                let endpoint = &self.endpoints[*index];
+                let endpoint = &self.proxy.endpoints[*index];
                 endpoint.weight > 0 && !panic::is_taken_out(endpoint.arbiter.availability())
             })
             .collect()
@@ -562,7 +713,7 @@ impl Sim {
 
     fn members(&self, indices: &[usize]) -> Vec<JudgedEndpoint<'_>> {
         let member = |index: &usize| {
-            let endpoint = &self.endpoints[*index];
+            let endpoint = &self.proxy.endpoints[*index];
             let availability = endpoint.arbiter.availability();
             JudgedEndpoint {
                 stats: &endpoint.stats,
@@ -582,7 +733,7 @@ impl Sim {
         match verdict.ruling {
             EjectionDecision::Ejected(ejected) => {
                 self.mind_ejection(server, indices, &verdict.finding);
-                self.endpoints[server].exile.borrow_mut().ejected(&ejected);
+                self.proxy.endpoints[server].exile.borrow_mut().ejected(&ejected);
                 self.stats.ejections += 1;
                 let nth = ejected.nth;
                 self.note(Note::Ejected { server, nth, why });
@@ -608,8 +759,8 @@ impl Sim {
         self.sync_ejection(server);
     }
 
-    fn sync_ejection(&self, server: usize) {
-        let endpoint = &self.endpoints[server];
+    fn sync_ejection(&mut self, server: usize) {
+        let endpoint = &self.proxy.endpoints[server];
         let change = endpoint.arbiter.set_to(OpinionSource::Ejection, self.now, || {
             let out = endpoint.ejection.is_out() && !endpoint.ejection.is_shadow();
             let opinion = if out { Opinion::Down } else { Opinion::Up };
@@ -627,10 +778,36 @@ impl Sim {
             .availability()
             .is_down_by(OpinionSource::Ejection);
         assert_eq!(out, said, "the arbiter knows who is ejected");
+        self.weigh(change);
+    }
+
+    /// Draws the consequences for the cluster when an endpoint leaves or returns.
+    fn weigh(&mut self, change: AvailabilityChange) {
+        if change.is_return() {
+            self.proxy.sign_of_life = self.now;
+        }
+        let Some(window) = self
+            .settings
+            .slow_start
+            .filter(|_| change.is_return() || change.is_removal())
+        else {
+            return;
+        };
+        let (mut total, mut starting) = (0.0, 0.0);
+        for endpoint in &self.proxy.endpoints {
+            if endpoint.arbiter.availability().is_available() {
+                let entered = endpoint.arbiter.entered();
+                total += endpoint.weight as f32;
+                if entered > Moment::ZERO && self.now.since(entered) < window {
+                    starting += endpoint.weight as f32;
+                }
+            }
+        }
+        self.proxy.least_start = slow_start::floor(total, starting);
     }
 
     fn sync_breaker(&self, server: usize) {
-        let endpoint = &self.endpoints[server];
+        let endpoint = &self.proxy.endpoints[server];
         let Some(breaker) = &endpoint.breaker else { return };
         let refuses = breaker.borrow().refuses();
         if refuses != endpoint.arbiter.availability().is_down_by(OpinionSource::Breaker) {
@@ -645,10 +822,11 @@ impl Sim {
         }
     }
 
-    fn say(&self, server: usize, source: OpinionSource, opinion: Opinion) {
-        let change = self.endpoints[server]
-            .arbiter
-            .set(source, opinion, "sim", String::new(), self.now);
+    fn say(&mut self, server: usize, source: OpinionSource, opinion: Opinion) {
+        let change =
+            self.proxy.endpoints[server]
+                .arbiter
+                .set(source, opinion, "sim", String::new(), self.now);
         if change.before != change.after {
             self.note(Note::Said {
                 server,
@@ -656,6 +834,17 @@ impl Sim {
                 what: opinion.name(),
             });
         }
+        let endpoint = &self.proxy.endpoints[server];
+        if change.is_return() {
+            endpoint.load.forget();
+            endpoint.stats.clear(self.now);
+        }
+        let passes_again =
+            source == OpinionSource::Check && change.before.is_down_by(source) && opinion != Opinion::Down;
+        if passes_again && endpoint.ejection.invite(self.now) {
+            endpoint.exile.borrow_mut().invited(self.now);
+        }
+        self.weigh(change);
     }
 
     /// Everything that happens once a second.
@@ -663,11 +852,11 @@ impl Sim {
         self.schedule(TICK, Event::Second);
         self.score = self.score.after(&self.signs);
         let (now, mut rng) = (self.now, self.rng.split());
-        if let Some(breaker) = &mut self.breaker {
+        if let Some(breaker) = &mut self.proxy.breaker {
             breaker.tick(now, &mut rng, self.trace.get_mut());
         }
-        for index in 0..self.endpoints.len() {
-            if let Some(breaker) = &self.endpoints[index].breaker {
+        for index in 0..self.proxy.endpoints.len() {
+            if let Some(breaker) = &self.proxy.endpoints[index].breaker {
                 let trace = &mut self.trace.borrow_mut();
                 breaker.borrow_mut().tick(now, &mut rng, trace);
             }
@@ -677,13 +866,14 @@ impl Sim {
         }
         self.sweep(&mut rng);
         self.mind_the_arbiters();
+        self.note_overload();
     }
 
     /// The proxy tries itself whether one makes connections again that was ejected for making none.
     fn test_connect(&self, index: usize) {
-        let (endpoint, server) = (&self.endpoints[index], &self.servers[index]);
+        let (endpoint, server) = (&self.proxy.endpoints[index], &self.servers[index]);
         let opens = server.listed && (self.settings.sidecars || server.accepts(self.now));
-        let is_needed = self.endpoints.iter().all(|other| other.ejection.is_out());
+        let is_needed = self.proxy.endpoints.iter().all(|other| other.ejection.is_out());
         if endpoint.ejection.awaits_test_connect(self.now)
             && endpoint.ejection.test_connected(opens, is_needed, self.now)
         {
@@ -697,11 +887,12 @@ impl Sim {
         };
         let indices = self.compared();
         let report =
-            self.outlier_detector
+            self.proxy
+                .outlier_detector
                 .sweep(settings, &self.members(&indices), self.score, self.now, rng);
         for place in report.returned {
             // Shadows return by time, and those that no key asks for.
-            let exile = self.endpoints[indices[place]].exile.get_mut();
+            let exile = self.proxy.endpoints[indices[place]].exile.get_mut();
             if exile.until.is_some() {
                 assert!(
                     self.settings.policy.is_hashing(),
@@ -722,7 +913,7 @@ impl Sim {
             return;
         };
         let (now, score) = (self.now, self.score);
-        let endpoint = &mut self.endpoints[index];
+        let endpoint = &mut self.proxy.endpoints[index];
         let liveness = endpoint.detector.judge(&settings, score, now).liveness;
         let agent = endpoint.beats.opinion(now);
         endpoint
@@ -758,13 +949,13 @@ impl Sim {
             max_in_flight: None,
             ttl: None,
         };
-        let endpoint = &mut self.endpoints[index];
+        let endpoint = &mut self.proxy.endpoints[index];
         let received = heartbeat::receive(Some(&mut endpoint.beats), Sender::Verified, &beat, self.now);
         assert_eq!(received, Received::Accepted, "a newer beat is believed");
         endpoint.detector.beat(&settings, self.score, self.now);
         if self.rng.chance(0.1) {
             // The network repeats itself, and somebody lies.
-            let endpoint = &mut self.endpoints[index];
+            let endpoint = &mut self.proxy.endpoints[index];
             let before = endpoint.beats.clone();
             let again = heartbeat::receive(Some(&mut endpoint.beats), Sender::Verified, &beat, self.now);
             assert_eq!(again, Received::Stale, "a beat counts once");
@@ -783,7 +974,7 @@ impl Sim {
         let Some(settings) = self.settings.checks else {
             return;
         };
-        let endpoint = &mut self.endpoints[index];
+        let endpoint = &mut self.proxy.endpoints[index];
         let Some(checks) = &mut endpoint.checks else {
             return;
         };
@@ -816,7 +1007,7 @@ impl Sim {
             true => Others::Available,
             false => Others::None,
         };
-        let Some(checks) = &mut self.endpoints[index].checks else {
+        let Some(checks) = &mut self.proxy.endpoints[index].checks else {
             return;
         };
         checks.apply(&settings, result, others);
@@ -833,23 +1024,28 @@ impl Sim {
 
     /// True if another endpoint is in service.
     fn somebody_but(&self, index: usize) -> bool {
-        (0..self.endpoints.len())
-            .any(|other| other != index && self.endpoints[other].arbiter.availability().is_available())
+        (0..self.proxy.endpoints.len())
+            .any(|other| other != index && self.proxy.endpoints[other].arbiter.availability().is_available())
     }
 
     /// Endpoints that are not in service.
     pub fn out(&self) -> Vec<usize> {
-        let is_out = |index: &usize| !self.endpoints[*index].arbiter.availability().is_available();
-        (0..self.endpoints.len()).filter(is_out).collect()
+        let is_out = |index: &usize| !self.proxy.endpoints[*index].arbiter.availability().is_available();
+        (0..self.proxy.endpoints.len()).filter(is_out).collect()
     }
 
     pub fn waiting_at(&self, server: usize) -> u32 {
-        self.endpoints[server].load.waiting()
+        self.proxy.endpoints[server].load.waiting()
     }
 
     /// True if the breaker of the route refuses requests.
     pub fn is_open(&self) -> bool {
-        self.breaker.as_ref().is_some_and(Watched::refuses)
+        self.proxy.breaker.as_ref().is_some_and(Watched::refuses)
+    }
+
+    /// The breaker of the route, at the proxy that acts.
+    pub fn breaker(&mut self) -> Option<&mut Watched> {
+        self.proxy.breaker.as_mut()
     }
 
     // --- What people and the world do to it ---
@@ -859,6 +1055,7 @@ impl Sim {
         self.servers[server].set(fault, now);
         self.note(Note::Fault { server, fault });
         if fault == Fault::Dead {
+            self.servers[server].lose_work();
             self.break_connections(server);
         }
     }
@@ -881,10 +1078,11 @@ impl Sim {
                 } else {
                     Step::Reset
                 };
-                broken.push((id as u32, attempt.number, step));
+                broken.push((request.proxy, id as u32, attempt.number, step));
             }
         }
-        for (request, number, step) in broken {
+        for (proxy, request, number, step) in broken {
+            self.enter(proxy);
             self.schedule(
                 Duration::ZERO,
                 Event::Step {
@@ -911,14 +1109,21 @@ impl Sim {
             return;
         }
         self.servers[server].listed = listed;
-        if listed && self.endpoints[server].checks.is_some() {
+        for proxy in 0..self.settings.proxies {
+            self.enter(proxy);
+            self.discover(server, listed);
+        }
+    }
+
+    fn discover(&mut self, server: usize, listed: bool) {
+        if listed && self.proxy.endpoints[server].checks.is_some() {
             // It joins: it waits for its first check if others can do the work meanwhile.
             let others = match self.somebody_but(server) {
                 true => Others::Available,
                 false => Others::None,
             };
             let initial = Initial::beside(others);
-            self.endpoints[server].checks = Some(Checks::new(initial));
+            self.proxy.endpoints[server].checks = Some(Checks::new(initial));
             let used = initial == Initial::Up;
             self.say(
                 server,
@@ -935,7 +1140,7 @@ impl Sim {
 
     pub fn order(&mut self, force: Option<Force>, length: Duration) {
         let (now, until) = (self.now, self.now.plus(length));
-        if let Some(breaker) = &mut self.breaker {
+        if let Some(breaker) = &mut self.proxy.breaker {
             match force {
                 Some(force) => breaker.force(force, until, now, self.trace.get_mut()),
                 None => breaker.sign_of_life(now, self.trace.get_mut()),

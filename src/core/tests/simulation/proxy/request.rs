@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::arbiter::OpinionSource;
+use bellwether_core::balance::BalancePolicy;
 use bellwether_core::blame::{self, Ending, blame};
 use bellwether_core::breaker::Traits;
 use bellwether_core::ejection::{Conclusion, EjectionCause};
@@ -12,6 +13,7 @@ use bellwether_core::hedge::HedgeShare;
 use bellwether_core::last_response::Reachability;
 use bellwether_core::limit::{RequestClass, Seat};
 use bellwether_core::outlier::{Attempted, Choice, FailureStage};
+use bellwether_core::overload::AttemptEnd;
 use bellwether_core::panic;
 use bellwether_core::pick::{self, AttemptNeeds, NoPick, PickReason, PickedMember, Preference, Probing};
 use bellwether_core::retry::{
@@ -19,8 +21,10 @@ use bellwether_core::retry::{
 };
 use bellwether_core::{AttemptOutcome, Origin, Reason};
 
-use super::{Attempt, Event, IDLE, Last, Request, Rights, Sim, Trial, View};
-use crate::settings::Rule;
+use super::overload::Admission;
+use super::{Attempt, Ended, Event, IDLE, Last, Request, Rights, Sim, Trial, View};
+use crate::client::Order;
+use crate::settings::{Rule, Settings};
 use crate::trace::Note;
 use crate::world::Step;
 
@@ -32,16 +36,20 @@ impl Sim {
         if self.now >= self.closes {
             return;
         }
-        if self.batch.is_none() {
-            let pause = self.settings.clients.pause(&mut self.rng);
-            self.schedule(pause, Event::Arrive);
-        }
-        let mut order = self.settings.clients.order(&mut self.rng);
-        if let Some(records) = &mut self.batch {
-            let Some(page) = records.pop_front() else { return };
-            order.page = page;
-        }
-        let id = self.requests.len() as u32;
+        let pause = self.settings.clients.pause(&mut self.rng);
+        self.schedule(pause, Event::Arrive);
+        let order = self.settings.clients.order(&mut self.rng);
+        self.begin(&order);
+    }
+
+    /// The number that the next request gets.
+    pub fn next_request(&self) -> u32 {
+        self.requests.len() as u32
+    }
+
+    /// Takes a request at the proxy that acts.
+    pub fn begin(&mut self, order: &Order) {
+        let id = self.next_request();
         self.note(Note::Arrived {
             request: id,
             get: order.get,
@@ -51,7 +59,8 @@ impl Sim {
         let timeout = self.settings.timeout;
         let length = order.deadline.map_or(timeout, |asked| asked.min(timeout));
         let mut request = Box::new(Request {
-            order,
+            order: *order,
+            proxy: self.proxy.index,
             arrived: self.now,
             was_refused: false,
             is_crash: false,
@@ -71,10 +80,16 @@ impl Sim {
             status: 0,
             veto: None,
             seen: 0,
+            response: None,
+            admission: Admission::default(),
         });
         request.retries.set_safe(order.get);
         self.requests.push(None);
-        if let Some(breaker) = &mut self.breaker {
+        if let Some(breaker) = &mut self.proxy.breaker {
+            if order.call.is_some() {
+                breaker.traits = traits(order, &self.settings);
+                breaker.hasten(self.proxy.sign_of_life, self.now, self.trace.get_mut());
+            }
             match breaker.admit(self.now, &mut self.rng, self.trace.get_mut()) {
                 Ok(held) => {
                     if held.is_probe() {
@@ -86,17 +101,17 @@ impl Sim {
                 Err(_) => return self.end(id, request, "breaker_open"),
             }
         }
-        if let Some((budget, ledger)) = &mut self.budget {
+        if let Some((budget, ledger)) = &mut self.proxy.budget {
             budget.offer(self.now);
             ledger.offer(self.now);
         }
         if let Some(most) = self.settings.max_in_flight {
-            match Seat::take(Arc::clone(&self.seats), RequestClass::Brief, most) {
+            match Seat::take(Arc::clone(&self.proxy.seats), RequestClass::Brief, most) {
                 Some(seat) => request.seat = Some(seat),
                 None => return self.end(id, request, "overflow"),
             }
             assert!(
-                self.seats.of(RequestClass::Brief).in_flight() <= most,
+                self.proxy.seats.of(RequestClass::Brief).in_flight() <= most,
                 "no more seats than there are"
             );
         }
@@ -104,11 +119,11 @@ impl Sim {
         if let Some(leaves) = order.leaves {
             self.schedule(leaves, Event::Leave(id));
         }
-        self.next(id, request);
+        self.pass_overload_limit(id, request);
     }
 
     /// Sends the next attempt.
-    fn next(&mut self, id: u32, mut request: Box<Request>) {
+    pub(super) fn next(&mut self, id: u32, mut request: Box<Request>) {
         let target = request.target.take();
         let picked = RetryTarget::find(target, |same| match same {
             // Somebody may have taken it out since.
@@ -141,7 +156,8 @@ impl Sim {
                 };
             }
         };
-        if request.retries.has_waited() && !self.endpoints[server].last_response.may_reconnect(self.now) {
+        if request.retries.has_waited() && !self.proxy.endpoints[server].last_response.may_reconnect(self.now)
+        {
             request.retries.pass_over();
             request.tried.push(server);
             if let Some(rights) = rights {
@@ -158,9 +174,9 @@ impl Sim {
     }
 
     fn pause_for_return(&self, request: &mut Request) -> Option<Duration> {
-        let asked = (0..self.endpoints.len()).filter(|index| self.may_be_asked(*index));
+        let asked = (0..self.proxy.endpoints.len()).filter(|index| self.may_be_asked(*index));
         let outage = asked
-            .filter_map(|index| self.endpoints[index].last_response.refusing_since())
+            .filter_map(|index| self.proxy.endpoints[index].last_response.refusing_since())
             .max();
         let outage = outage.filter(|_| request.was_refused && self.settings.has(Rule::Wait))?;
         let left = request.deadline.since(self.now);
@@ -169,7 +185,7 @@ impl Sim {
 
     /// Gives back the rights of a probe that is not sent.
     fn release(&mut self, server: usize, rights: Rights) {
-        let endpoint = &self.endpoints[server];
+        let endpoint = &self.proxy.endpoints[server];
         if let Some(Trial { ticket, .. }) = rights.ejection {
             endpoint.exile.borrow_mut().released(ticket);
         }
@@ -183,7 +199,7 @@ impl Sim {
             true => Preference::Unhealthy,
             false => Preference::InService,
         };
-        self.endpoints.iter().enumerate().any(|(index, endpoint)| {
+        self.proxy.endpoints.iter().enumerate().any(|(index, endpoint)| {
             let group = Preference::of(endpoint.arbiter.availability(), &endpoint.last_response);
             index != server
                 && !request.tried.contains(&index)
@@ -196,8 +212,8 @@ impl Sim {
     pub(super) fn is_spared(&self, server: usize) -> bool {
         use bellwether_core::pick::{can_serve, is_unhealthy};
         let as_written = self.settings.without == Some(Rule::LastOneFails);
-        is_unhealthy(self.endpoints[server].arbiter.availability(), as_written)
-            && self.endpoints.iter().any(|other| {
+        is_unhealthy(self.proxy.endpoints[server].arbiter.availability(), as_written)
+            && self.proxy.endpoints.iter().any(|other| {
                 can_serve(
                     other.arbiter.availability(),
                     &other.last_response,
@@ -218,7 +234,7 @@ impl Sim {
             true => Reason::ConnectFailed,
             false => Reason::BreakerOpen,
         };
-        let was_refusing = self.endpoints[server].last_response.reachability() != Reachability::Accepts;
+        let was_refusing = self.proxy.endpoints[server].last_response.reachability() != Reachability::Accepts;
         match blame::reported(reason, was_refusing) {
             Ending::ConnectFailed => (Ending::ConnectFailed, FailureStage::RefusedBehind),
             ending => (ending, FailureStage::Gateway),
@@ -226,7 +242,7 @@ impl Sim {
     }
 
     fn may_be_asked(&self, index: usize) -> bool {
-        !panic::is_taken_out(self.endpoints[index].arbiter.availability())
+        !panic::is_taken_out(self.proxy.endpoints[index].arbiter.availability())
     }
 
     fn pick(&mut self, request: &Request, wish: AttemptNeeds) -> Result<Chosen, NoPick> {
@@ -234,13 +250,15 @@ impl Sim {
         let may_probe = wish.probing != Probing::Never && !self.settings.policy.is_hashing();
         let is_needed = wish.reach > Preference::InService;
         let mut rng = self.rng.split();
-        let due = self.due(request);
+        // These invariants are expensive, and do not depend on what the application does.
+        let is_watched = self.application.is_none();
+        let due = if is_watched { self.due(request) } else { Vec::new() };
         let view = View {
             sim: self,
             tried: &request.tried,
         };
         let picked = pick::pick(
-            &self.balancer,
+            &self.proxy.balancer,
             &view,
             Some(&self.settings.panic),
             wish,
@@ -248,11 +266,14 @@ impl Sim {
             &mut rng,
         );
         let census = pick::census(&view);
-        self.mind_the_due(&due, may_probe, &picked);
-        self.mind_panic(&picked, request, is_needed);
-        if let Some(edge) = self
-            .panic
-            .observe(&self.settings.panic, census.available, census.total, self.now)
+        if is_watched {
+            self.mind_the_due(&due, may_probe, &picked);
+            self.mind_panic(&picked, request, is_needed);
+        }
+        if let Some(edge) =
+            self.proxy
+                .panic
+                .observe(&self.settings.panic, census.available, census.total, self.now)
         {
             let began = edge == panic::Edge::Began;
             self.stats.panics += u64::from(began);
@@ -287,7 +308,7 @@ impl Sim {
             server,
             role,
         });
-        let endpoint = &mut self.endpoints[server];
+        let endpoint = &mut self.proxy.endpoints[server];
         let is_available = endpoint.arbiter.availability().is_available();
         match role {
             "usual" => assert!(is_available, "only those in service get ordinary requests"),
@@ -303,6 +324,8 @@ impl Sim {
                 closed.then(|| breaker.admit(self.now, &mut self.rng, self.trace.get_mut()).ok())?
             }),
         });
+        let ahead = endpoint.load.waiting();
+        request.admission.sent = Some(self.proxy.overload.protection.send(ahead, self.now));
         endpoint.load.begin(self.now);
         endpoint.active += 1;
         assert_eq!(endpoint.active, endpoint.load.in_flight(), "loads are exact");
@@ -311,6 +334,7 @@ impl Sim {
         request.retries.begin_attempt();
         let number = request.tries;
         request.attempts.push(Attempt {
+            request: id,
             number,
             server,
             started: self.now,
@@ -328,38 +352,29 @@ impl Sim {
             watch: HangWatch::default(),
             may_move: request.retries.may_move(),
             status: 0,
+            is_correct: false,
+            pattern: None,
+            awaits_content: false,
         });
         self.sent[server] += 1;
         let pause = blame::next_look(self.now.since(request.arrived));
-        self.schedule(pause, Event::Look { request: id, number });
-        if first {
+        if self.settings.outlier.is_some() || self.settings.policy != BalancePolicy::RoundRobin {
+            self.schedule(pause, Event::Look { request: id, number });
+        }
+        if first && self.settings.policy.is_hashing() {
             *self.homes.entry((request.order.key, server)).or_default() += 1;
         }
-        for (after, step) in self.servers[server]
-            .serve(request.order.page, self.now, &mut self.rng)
-            .into_iter()
-            .flatten()
-        {
-            let request = id;
-            self.schedule(
-                after,
-                Event::Step {
-                    request,
-                    number,
-                    step,
-                },
-            );
-        }
+        self.serve(server, &request.order, id, number);
         let left = request.deadline.since(self.now);
         if let Some(share) = request.retries.per_try_timeout(|| Some(left)) {
             let request = id;
             self.schedule(share, Event::PerTry { request, number });
         }
         if first && let Some((delay, share)) = self.settings.hedge {
-            self.begun += 1;
-            self.hedge.begin(HedgeShare::new(share));
+            self.proxy.begun += 1;
+            self.proxy.hedge.begin(HedgeShare::new(share));
             if request.hedgeable
-                && let Some(delay) = self.hedge.delay(delay, self.now)
+                && let Some(delay) = self.proxy.hedge.delay(delay, self.now)
             {
                 let request = id;
                 self.schedule(delay, Event::Hedge { request, number });
@@ -389,7 +404,18 @@ impl Sim {
                 let once = request.order.repeatable || request.seen == 1;
                 assert!(once, "a request that must not be repeated is seen once");
             }
-            Step::Head { status, wait } => return self.head(id, request, place, status, wait),
+            Step::Head {
+                status,
+                wait,
+                is_correct,
+            } => {
+                request.attempts[place].is_correct = is_correct;
+                return self.head(id, request, place, status, wait);
+            }
+            Step::Content => {
+                request.attempts[place].awaits_content = false;
+                self.report_sample(&mut request.attempts[place]);
+            }
             Step::Refused => {
                 let (ending, kind) = self.refusal(server);
                 request.attempts[place].kind = kind;
@@ -416,7 +442,9 @@ impl Sim {
                 if !request.forwarded {
                     request.status = request.attempts[place].status;
                 }
-                let attempt = request.attempts.swap_remove(place);
+                let mut attempt = request.attempts.swap_remove(place);
+                attempt.awaits_content = false;
+                request.response = Some((server, attempt.status, attempt.is_correct));
                 self.close(attempt);
                 let how = if request.status < 400 { "ok" } else { "status" };
                 return self.end(id, request, how);
@@ -426,7 +454,7 @@ impl Sim {
             }
             Step::Cut => {
                 if request.attempts[place].rights.ejection.is_some() {
-                    self.endpoints[server].ejection.end_trials();
+                    self.proxy.endpoints[server].ejection.end_trials();
                 }
                 let mut attempt = request.attempts.swap_remove(place);
                 attempt.outcome = said_by(Ending::BrokeOff);
@@ -443,7 +471,8 @@ impl Sim {
         let took = self.now.since(attempt.started);
         attempt.rtt = Some(took);
         attempt.status = status;
-        self.endpoints[attempt.server].load.heard(self.now);
+        attempt.awaits_content = request.order.is_stream && status == 200;
+        self.proxy.endpoints[attempt.server].load.heard(self.now);
         attempt.kind = match status {
             502..=504 => FailureStage::Gateway,
             500.. => FailureStage::ServerError,
@@ -457,20 +486,34 @@ impl Sim {
         });
         let well = matches!(attempt.outcome, Some(AttemptOutcome::Success));
         if well {
-            self.pages.record(|| request.order.page.hash(), took, self.now);
+            self.proxy
+                .pages
+                .record(|| request.order.operation.page, took, self.now);
         }
+        self.sample(attempt, &request.order);
+        let is_failed_trial = self
+            .outcome_of_trial(attempt)
+            .is_some_and(|outcome| matches!(outcome, AttemptOutcome::Failure(_)));
         if attempt.first && status < 400 {
-            self.hedge.answered(took, self.now);
+            self.proxy.hedge.answered(took, self.now);
         }
         let (server, is_probe) = (attempt.server, attempt.rights.ejection.is_some());
-        self.endpoints[server]
+        self.proxy.endpoints[server]
             .last_response
             .record(attempt.outcome.unwrap_or(AttemptOutcome::Ignored), self.now);
         self.compare(&mut request, server, well);
+        let end = if well {
+            AttemptEnd::Success
+        } else {
+            AttemptEnd::Error
+        };
+        self.report_to_overload(&mut request, end);
+        let well = well && !is_failed_trial;
         let has_other = self.has_other(&request, server);
         if is_probe
             && well
             && !self.settings.has_long_bodies
+            && !request.order.is_stream
             && has_other
             && request.attempts.len() == 1
             && request.retries.may_move()
@@ -482,12 +525,13 @@ impl Sim {
         }
         let has_record = |index: usize| {
             let settings = self.settings.outlier.as_ref();
-            settings.is_some_and(|settings| self.endpoints[index].stats.has_record(settings, self.now))
+            settings.is_some_and(|settings| self.proxy.endpoints[index].stats.has_record(settings, self.now))
         };
         let is_suspect = status >= 500
             && request.retries.retries_suspects()
             && has_record(server)
-            && (0..self.endpoints.len()).any(|other| !has_record(other) && !self.out().contains(&other));
+            && (0..self.proxy.endpoints.len())
+                .any(|other| !has_record(other) && !self.out().contains(&other));
         let of_probe = ((is_probe || is_suspect) && !well && has_other).then_some(RetryTrigger::Status);
         if let Some(trigger) = request.retries.retryable_answer(status, None).or(of_probe) {
             if request.attempts.len() > 1 {
@@ -523,13 +567,15 @@ impl Sim {
             _ => 500,
         };
         let (request_id, number) = (id, attempt.number);
-        self.schedule(
-            IDLE,
-            Event::Idle {
-                request: request_id,
-                number,
-            },
-        );
+        if !request.order.is_stream {
+            self.schedule(
+                IDLE,
+                Event::Idle {
+                    request: request_id,
+                    number,
+                },
+            );
+        }
         if attempt.started.plus(attempt.rtt.unwrap_or_default()) < self.now {
             // It waited for another endpoint in vain; its body has arrived meanwhile.
             self.schedule(
@@ -556,6 +602,9 @@ impl Sim {
     ) {
         let mut attempt = request.attempts.swap_remove(place);
         let (server, began) = (attempt.server, attempt.started);
+        if ending == Ending::AttemptTimedOut {
+            self.report_to_overload(&mut request, AttemptEnd::TimedOut);
+        }
         self.compare(&mut request, server, false);
         // A client that gives hardly any time says nothing about who did not answer in it.
         let has_short_deadline = request.hurried && ending == Ending::AttemptTimedOut;
@@ -574,10 +623,15 @@ impl Sim {
         let trigger = match ending {
             // A sidecar has turned the request away.
             Ending::AnsweredFailure => Some(RetryTrigger::Refused),
+            Ending::BrokeBeforeHead
+                if exposure == Exposure::Maybe && self.may_spread_crash(&request, server) =>
+            {
+                None
+            }
             _ => RetryTrigger::of(ending),
         };
         request.is_crash = ending == Ending::BrokeBeforeHead
-            && self.endpoints[server].last_response.broke(began, self.now)
+            && self.proxy.endpoints[server].last_response.broke(began, self.now)
             && self.settings.has(Rule::Crash);
         let pause =
             trigger.and_then(|trigger| self.decide(id, &mut request, server, exposure, trigger, None));
@@ -590,6 +644,23 @@ impl Sim {
         }
     }
 
+    /// True if the server has gone away under a request that is kept from the last one.
+    fn may_spread_crash(&self, request: &Request, server: usize) -> bool {
+        let endpoint = &self.proxy.endpoints[server];
+        let others = (0..self.servers.len()).filter(|other| {
+            *other != server
+                && !request.tried.contains(other)
+                && self.proxy.endpoints[*other].arbiter.availability().is_available()
+        });
+        !self.settings.sidecars
+            && endpoint.last_response.is_first_break(self.now)
+            && endpoint.load.waiting() == 0
+            && request.retries.retries_suspects()
+            && others.count() == 1
+            && !self.proxy.pages.is_routine(request.order.operation.page)
+            && !self.servers[server].accepts(self.now)
+    }
+
     /// Tells outlier detection how a request went here that had failed elsewhere.
     fn compare(&mut self, request: &mut Request, server: usize, well: bool) {
         let Some(before) = request.retries.take_failed_elsewhere(server) else {
@@ -598,7 +669,7 @@ impl Sim {
         let Some(settings) = &self.settings.outlier else {
             return;
         };
-        let endpoint = &self.endpoints[before];
+        let endpoint = &self.proxy.endpoints[before];
         let is_out = endpoint
             .arbiter
             .availability()
@@ -618,6 +689,12 @@ impl Sim {
         trigger: RetryTrigger,
         pushback: Option<(Pushback, bool)>,
     ) -> Option<Duration> {
+        let has_broken =
+            exposure == Exposure::Maybe && matches!(trigger, RetryTrigger::Reset | RetryTrigger::Stale);
+        if has_broken && !self.has_other(request, endpoint) {
+            request.tried.clear();
+        }
+        let competes_for_slots = self.competes_for_slots(request);
         let end = AttemptResult {
             endpoint,
             exposure,
@@ -628,9 +705,9 @@ impl Sim {
             is_replayable: true,
             left: Some(request.deadline.since(self.now)),
         };
-        let active = self.endpoints.iter().map(|endpoint| endpoint.active).sum();
+        let active = self.proxy.endpoints.iter().map(|endpoint| endpoint.active).sum();
         let held_budget = request.retries.holds_budget();
-        let (now, budget, settings) = (self.now, &mut self.budget, &self.settings.budget);
+        let (now, budget, settings) = (self.now, &mut self.proxy.budget, &self.settings.budget);
         let is_crash = std::mem::take(&mut request.is_crash);
         let pay = || {
             let (Some((budget, ledger)), Some(settings)) = (budget, settings) else {
@@ -639,6 +716,9 @@ impl Sim {
             ledger.in_flight -= u32::from(held_budget);
             if is_crash {
                 return Ok(None);
+            }
+            if competes_for_slots {
+                return Err(RetryVeto::InFlightCap);
             }
             let spent = budget.spend(settings, active, now)?;
             ledger.granted(now);
@@ -668,7 +748,7 @@ impl Sim {
     fn give_back(&mut self, request: Request) {
         let held_budget = request.retries.holds_budget();
         drop(request);
-        if let (Some((budget, ledger)), Some(settings)) = (&mut self.budget, &self.settings.budget) {
+        if let (Some((budget, ledger)), Some(settings)) = (&mut self.proxy.budget, &self.settings.budget) {
             ledger.in_flight -= u32::from(held_budget);
             let said = budget.left(settings, self.now).1;
             assert_eq!(said, ledger.in_flight, "no retry leaks from the budget");
@@ -704,6 +784,9 @@ impl Sim {
         } else {
             Ending::TimedOut
         };
+        if !request.attempts.is_empty() {
+            self.report_to_overload(&mut request, AttemptEnd::TimedOut);
+        }
         for mut attempt in std::mem::take(&mut request.attempts) {
             self.given_up(&mut attempt, ending);
             attempt.outcome = said_by(ending);
@@ -734,6 +817,14 @@ impl Sim {
 
     pub(super) fn leave(&mut self, id: u32) {
         let Some(mut request) = self.take(id) else { return };
+        let flows = |attempt: &Attempt| attempt.rtt.is_some() && !attempt.awaits_content;
+        if request.order.is_stream && request.forwarded && request.attempts.iter().any(flows) {
+            self.requests[id as usize] = Some(request);
+            return;
+        }
+        if !request.attempts.is_empty() {
+            self.report_to_overload(&mut request, AttemptEnd::ClientLeft);
+        }
         for mut attempt in std::mem::take(&mut request.attempts) {
             if attempt.watch.is_overdue() {
                 attempt.outcome = None;
@@ -752,14 +843,14 @@ impl Sim {
         let waits = request.attempts.len() == 1
             && request.attempts[0].number == number
             && request.attempts[0].rtt.is_none();
-        if waits && self.hedge.pay() {
-            self.hedged += 1;
+        if waits && self.proxy.hedge.pay() {
+            self.proxy.hedged += 1;
             let Some((_, share)) = self.settings.hedge else {
                 unreachable!("it was scheduled by the settings")
             };
-            let most = share * self.begun as f64;
+            let most = share * self.proxy.begun as f64;
             assert!(
-                self.hedged as f64 <= most + 1e-6,
+                self.proxy.hedged as f64 <= most + 1e-6,
                 "hedges stay within their share"
             );
             let first = request.attempts[0].server;
@@ -780,21 +871,29 @@ impl Sim {
     }
 
     /// Ends a request.
-    fn end(&mut self, id: u32, mut request: Box<Request>, how: &'static str) {
+    pub(super) fn end(&mut self, id: u32, mut request: Box<Request>, how: &'static str) {
         self.note(Note::Ended { request: id, how });
         assert!(request.attempts.is_empty(), "no attempt outlives its request");
         self.alive -= 1;
-        self.served += u64::from(how == "ok");
-        if self.batch.is_some() {
-            self.schedule(Duration::from_millis(1), Event::Arrive);
+        let was_held = self.leave_overload_limit(&mut request);
+        if request.order.call.is_some() {
+            let ended = Ended {
+                request: id,
+                how,
+                response: request.response.map(|(server, status, _)| (server, status)),
+                is_correct: request.response.is_some_and(|(.., is_correct)| is_correct),
+                was_held,
+            };
+            self.ended.push_back(ended);
         }
+        self.served += u64::from(how == "ok");
         let success = matches!(how, "ok" | "left");
         if request.order.get && how != "ok" {
             self.lost.push((request.arrived, how));
         }
         self.stats.failed += u64::from(!success);
         self.stats.unserved += u64::from(matches!(how, "connect" | "no_endpoint" | "all_tried"));
-        if let (Some(held), Some(breaker)) = (request.permit.take(), &mut self.breaker) {
+        if let (Some(held), Some(breaker)) = (request.permit.take(), &mut self.proxy.breaker) {
             let outcome = match how {
                 "ok" => AttemptOutcome::Success,
                 // Without a failure rate the breaker judges the head.
@@ -808,19 +907,18 @@ impl Sim {
                     AttemptOutcome::Success
                 }
                 "status" if request.status >= 500 => AttemptOutcome::Failure(Origin::Remote),
-                "status" if request.status == 404 => AttemptOutcome::Success,
-                "status" => AttemptOutcome::Pushback(None),
+                "status" if request.status == 429 => AttemptOutcome::Pushback(None),
+                "status" => AttemptOutcome::Success,
                 "timeout" if request.hurried => AttemptOutcome::Ignored,
-                "no_endpoint" | "all_tried" | "overflow" | "left" => AttemptOutcome::Ignored,
+                "no_endpoint" | "all_tried" | "overflow" | "overload" | "left" => AttemptOutcome::Ignored,
                 _ => AttemptOutcome::Failure(Origin::Local),
             };
             // A request that ends without a word drops its permit; one that says it was nobody's fault records that.
             if how == "left" {
                 breaker.drop(held, self.now);
             } else {
-                let caller = self.batch.is_none().then_some(request.order.key);
                 let is_error = how == "status" && request.status != 503 && self.settings.has(Rule::OneCaller);
-                breaker.traits = Traits::of("GET", "/", caller).with_error_response(is_error);
+                breaker.traits = traits(&request.order, &self.settings).with_error_response(is_error);
                 breaker.record(held, outcome, self.now, &mut self.rng, self.trace.get_mut());
             }
         }
@@ -831,7 +929,11 @@ impl Sim {
     // --- One attempt ---
 
     /// Ends an attempt and reports its result.
-    fn close(&mut self, attempt: Attempt) {
+    fn close(&mut self, mut attempt: Attempt) {
+        self.disconnect(&attempt);
+        self.report_sample(&mut attempt);
+        let outcome_of_trial = self.outcome_of_trial(&attempt);
+        let has_lost_client = attempt.awaits_content;
         let Attempt {
             server,
             started,
@@ -846,7 +948,7 @@ impl Sim {
             ..
         } = attempt;
         let now = self.now;
-        let endpoint = &mut self.endpoints[server];
+        let endpoint = &mut self.proxy.endpoints[server];
         if rtt.is_none() {
             endpoint.load.unheard();
         }
@@ -864,6 +966,9 @@ impl Sim {
             endpoint
                 .load
                 .record_error(status >= 400 || matches!(outcome, Some(AttemptOutcome::Failure(_))));
+        }
+        if let Some(rtt) = rtt {
+            endpoint.load.record_rest(now.since(started).saturating_sub(rtt));
         }
         endpoint.active -= 1;
         assert_eq!(endpoint.active, endpoint.load.in_flight(), "loads are exact");
@@ -895,7 +1000,13 @@ impl Sim {
             Some(trial) if kind.is_unconnected() => {
                 self.judge(server, trial, verdict, EjectionCause::Connections);
             }
-            Some(trial) => self.judge(server, trial, verdict, EjectionCause::Answers),
+            Some(trial) => {
+                let verdict = outcome_of_trial.unwrap_or(verdict);
+                self.judge(server, trial, verdict, EjectionCause::Answers);
+                if has_lost_client && matches!(verdict, AttemptOutcome::Failure(_)) {
+                    self.proxy.endpoints[server].ejection.end_trials();
+                }
+            }
             None => self.count(server, &attempted),
         }
     }
@@ -911,8 +1022,13 @@ impl Sim {
         let Some(settings) = &self.settings.outlier else {
             return;
         };
-        let conclusion = probe.judge(&settings.ejection, outcome, cause, self.now, &mut self.rng);
-        let endpoint = &self.endpoints[server];
+        let mut terms = settings.ejection;
+        let rejections = self.proxy.endpoints[server].stats.responses().evidence();
+        if rejections.is_some_and(|evidence| evidence.is_total()) {
+            terms.trials = terms.trials.min(1);
+        }
+        let conclusion = probe.judge(&terms, outcome, cause, self.now, &mut self.rng);
+        let endpoint = &self.proxy.endpoints[server];
         endpoint
             .exile
             .borrow_mut()
@@ -943,7 +1059,7 @@ impl Sim {
         let Some(settings) = &self.settings.outlier else {
             return;
         };
-        let endpoint = &self.endpoints[server];
+        let endpoint = &self.proxy.endpoints[server];
         // Of one that is out only the probe's verdict counts.
         if endpoint
             .arbiter
@@ -970,7 +1086,7 @@ impl Sim {
             return;
         };
         let mut rng = self.rng.split();
-        let verdict = self.outlier_detector.judge_suspect(
+        let verdict = self.proxy.outlier_detector.judge_suspect(
             settings,
             &self.members(&indices),
             place,
@@ -981,6 +1097,13 @@ impl Sim {
         if let Some(verdict) = verdict {
             self.announce(&indices, &verdict);
         }
+    }
+}
+
+fn traits(order: &Order, settings: &Settings) -> Traits {
+    match settings.has(Rule::Traits) {
+        true => order.operation.traits,
+        false => Traits::none(),
     }
 }
 

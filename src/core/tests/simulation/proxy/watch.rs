@@ -20,16 +20,16 @@ impl Sim {
     /// Endpoints that the next probing pick must choose from.
     pub(super) fn due(&self, request: &Request) -> Vec<usize> {
         let by_others = |index: usize| {
-            let grounds = &self.endpoints[index].arbiter.availability();
+            let grounds = &self.proxy.endpoints[index].arbiter.availability();
             let (ejection, breaker) = (OpinionSource::Ejection, OpinionSource::Breaker);
             grounds
                 .removers()
                 .any(|source| source != ejection && source != breaker)
         };
         let timeout = self.settings.outlier.as_ref().map(|s| s.ejection.probe_timeout);
-        (0..self.endpoints.len())
+        (0..self.proxy.endpoints.len())
             .filter(|&index| {
-                let endpoint = &self.endpoints[index];
+                let endpoint = &self.proxy.endpoints[index];
                 let server = &self.servers[index];
                 if !server.listed || server.drained || endpoint.weight == 0 || by_others(index) {
                     return false;
@@ -60,7 +60,7 @@ impl Sim {
         }
         let most = PASSED_OVER;
         for &index in due {
-            let mut exile = self.endpoints[index].exile.borrow_mut();
+            let mut exile = self.proxy.endpoints[index].exile.borrow_mut();
             let probed = matches!(picked, Ok(PickedMember { index: asked, role: PickReason::Probe(_), .. }) if *asked == index);
             exile.passed_over = if probed { 0 } else { exile.passed_over + 1 };
             let passed = exile.passed_over;
@@ -82,12 +82,12 @@ impl Sim {
         let settings = &self.settings.panic;
         let candidates = |index: &usize| {
             let server = &self.servers[*index];
-            let agent = self.endpoints[*index].arbiter.availability();
+            let agent = self.proxy.endpoints[*index].arbiter.availability();
             let said = agent.is_down_by(OpinionSource::Agent);
-            server.listed && !server.drained && !said && self.endpoints[*index].weight > 0
+            server.listed && !server.drained && !said && self.proxy.endpoints[*index].weight > 0
         };
-        let asked: Vec<usize> = (0..self.endpoints.len()).filter(candidates).collect();
-        let available = |index: &usize| self.endpoints[*index].arbiter.availability().is_available();
+        let asked: Vec<usize> = (0..self.proxy.endpoints.len()).filter(candidates).collect();
+        let available = |index: &usize| self.proxy.endpoints[*index].arbiter.availability().is_available();
         let untried = |index: &usize| !request.tried.contains(index);
         let serving = asked.iter().filter(|index| available(index)).count();
         match picked {
@@ -130,7 +130,7 @@ impl Sim {
         assert!(!self.score.suspends(), "an unwell proxy ejects nobody");
         let of_group = || compared.iter();
         let out = of_group()
-            .filter(|index| **index != server && self.endpoints[**index].exile.borrow().until.is_some())
+            .filter(|index| **index != server && self.proxy.endpoints[**index].exile.borrow().until.is_some())
             .count();
         let works_in_part = matches!(
             finding,
@@ -151,16 +151,20 @@ impl Sim {
         );
         let others = of_group()
             .filter(|index| {
-                **index != server && self.endpoints[**index].arbiter.availability().is_available()
+                **index != server
+                    && self.proxy.endpoints[**index]
+                        .arbiter
+                        .availability()
+                        .is_available()
             })
             .count();
         assert!(others > 0, "the last one is never ejected");
         // Where a page is broken everywhere, it is counted who goes all the same.
-        if self.settings.clients.broken.0 > 0.0 {
+        if self.settings.clients.broken.0 > 0.0 || self.application.is_some() {
             return;
         }
         // What it is ejected for happened while it was in service and unwell.
-        let (known, exile) = (&self.servers[server], self.endpoints[server].exile.borrow());
+        let (known, exile) = (&self.servers[server], self.proxy.endpoints[server].exile.borrow());
         let unwell = known.last_unwell(self.now);
         assert!(
             unwell >= exile.returned && unwell > Moment::ZERO,
@@ -177,7 +181,7 @@ impl Sim {
 
     /// The word of each arbiter is the sum of the opinions, and each opinion is what its source thinks.
     pub(super) fn mind_the_arbiters(&self) {
-        for (index, endpoint) in self.endpoints.iter().enumerate() {
+        for (index, endpoint) in self.proxy.endpoints.iter().enumerate() {
             let availability = endpoint.arbiter.availability();
             let mut against = 0;
             for (source, ground) in endpoint.arbiter.grounds() {
@@ -250,13 +254,14 @@ impl Sim {
     /// After the storm: everybody is back, nothing is held.
     pub fn mind_the_end(&mut self) {
         let breakers = self
+            .proxy
             .endpoints
             .iter()
             .filter_map(|endpoint| endpoint.breaker.as_ref());
         let opened: u64 = breakers.map(|breaker| breaker.borrow().openings).sum();
-        let route = self.breaker.as_ref().map_or(0, |breaker| breaker.openings);
+        let route = self.proxy.breaker.as_ref().map_or(0, |breaker| breaker.openings);
         self.stats.openings = opened + route;
-        for (index, endpoint) in self.endpoints.iter().enumerate() {
+        for (index, endpoint) in self.proxy.endpoints.iter().enumerate() {
             assert_eq!(endpoint.load.in_flight(), 0, "no attempt leaks");
             assert!(
                 endpoint.exile.borrow().probing.is_none(),
@@ -276,18 +281,22 @@ impl Sim {
             let back = against.is_empty() || !self.servers[index].listed;
             assert!(back, "everybody comes back: {index} is out by {against:?}");
         }
-        if let Some(breaker) = &self.breaker {
+        if let Some(breaker) = &self.proxy.breaker {
             breaker.is_quiet(self.now);
             assert_eq!(breaker.state(), BreakerState::Closed, "no breaker wedges");
         }
-        if let (Some((budget, _)), Some(settings)) = (&self.budget, &self.settings.budget) {
+        if let (Some((budget, _)), Some(settings)) = (&self.proxy.budget, &self.settings.budget) {
             assert_eq!(
                 budget.left(settings, self.now).1,
                 0,
                 "no retry leaks from the budget"
             );
         }
-        assert_eq!(self.seats.of(RequestClass::Brief).in_flight(), 0, "no seat leaks");
-        assert_eq!(self.panic.since(), None, "panic ends by itself");
+        assert_eq!(
+            self.proxy.seats.of(RequestClass::Brief).in_flight(),
+            0,
+            "no seat leaks"
+        );
+        assert_eq!(self.proxy.panic.since(), None, "panic ends by itself");
     }
 }

@@ -1,0 +1,204 @@
+//! Connects a request to the overload protection, as `src/proxy/request/overload.rs` does.
+
+use std::time::Duration;
+
+use bellwether_core::Moment;
+use bellwether_core::line::{Line, Spot};
+use bellwether_core::overload::{self, AttemptEnd, Protection, Sent, Slot, Source};
+
+use super::{Event, Request, Sim};
+
+/// Time after which the first request in the queue asks for a slot again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The default of `limits.max_queue`.
+const MAX_QUEUE: usize = 1024;
+
+/// The protection of one proxy, and the requests that it holds.
+#[derive(Default)]
+pub(super) struct Overload {
+    pub(super) protection: Protection,
+    queue: Line<u32>,
+    /// Time at which the queue asks again.
+    asks_at: Moment,
+}
+
+/// The part of one request in the protection.
+#[derive(Default)]
+pub(super) struct Admission {
+    /// Set while an attempt has not been reported.
+    pub(super) sent: Option<Sent>,
+    stage: Stage,
+    was_held: bool,
+}
+
+#[derive(Default)]
+enum Stage {
+    #[default]
+    Unlimited,
+    Held(Spot),
+    /// It has passed the limit. The slot is given back with the first response.
+    Passed(Option<Slot>),
+}
+
+fn source(request: &Request) -> Source {
+    let operation = &request.order.operation;
+    Source::new(operation.page, operation.caller.into())
+}
+
+impl Sim {
+    /// Sends the first attempt of a request, or holds the request until the protection lets it pass.
+    pub(super) fn pass_overload_limit(&mut self, id: u32, mut request: Box<Request>) {
+        let now = self.now;
+        let Overload {
+            protection, queue, ..
+        } = &mut self.proxy.overload;
+        if !protection.is_engaged() || !protection.covers(source(&request), now) {
+            return self.next(id, request);
+        }
+        let mut displaced = None;
+        let joined = queue.push(
+            id,
+            request.order.priority,
+            Moment::FAR_FUTURE,
+            MAX_QUEUE,
+            now,
+            |other| displaced = Some(other),
+        );
+        let Ok(spot) = joined else {
+            protection.count_shed(now);
+            return self.end(id, request, "overload");
+        };
+        request.admission.stage = Stage::Held(spot);
+        self.requests[id as usize] = Some(request);
+        if let Some(other) = displaced {
+            let request = self.take(other).expect("a request leaves the queue when it ends");
+            self.end(other, request, "overload");
+        }
+        self.admit_held();
+        if let Some(request) = &mut self.requests[id as usize] {
+            request.admission.was_held = matches!(request.admission.stage, Stage::Held(_));
+        }
+        self.shed(id);
+    }
+
+    pub(super) fn admit_held(&mut self) {
+        let now = self.now;
+        while let Some((spot, &id)) = self.proxy.overload.queue.next(now, |_| {}) {
+            let mut request = self.take(id).expect("a request leaves the queue when it ends");
+            let serving = (self.servers.len() - self.out().len()) as u32;
+            let protection = &self.proxy.overload.protection;
+            let slot = match protection.admit(
+                source(&request),
+                request.arrived,
+                serving,
+                self.proxy.sign_of_life,
+                now,
+            ) {
+                overload::Admission::Granted(slot) => Some(slot),
+                overload::Admission::Free => None,
+                _ => {
+                    self.requests[id as usize] = Some(request);
+                    if self.proxy.overload.asks_at <= now {
+                        self.proxy.overload.asks_at = now.plus(RETRY_INTERVAL);
+                        self.schedule(RETRY_INTERVAL, Event::Admit);
+                    }
+                    return;
+                }
+            };
+            self.proxy.overload.queue.remove(spot);
+            request.admission.stage = Stage::Passed(slot);
+            self.next(id, request);
+        }
+    }
+
+    /// Refuses a held request whose time is over, or looks at it again when it will be.
+    pub(super) fn shed(&mut self, id: u32) {
+        let Some(request) = self.requests[id as usize].as_deref() else {
+            return;
+        };
+        if !matches!(request.admission.stage, Stage::Held(_)) {
+            return;
+        }
+        match self.proxy.overload.protection.sheds_at(request.arrived, self.now) {
+            Some(due) if due <= self.now => {
+                let request = self.take(id).expect("it is held");
+                self.end(id, request, "overload");
+            }
+            Some(due) => self.schedule(due.since(self.now), Event::Shed(id)),
+            None => {}
+        }
+    }
+
+    /// Reports how the latest attempt of a request has ended.
+    pub(super) fn report_to_overload(&mut self, request: &mut Request, end: AttemptEnd) {
+        let Some(sent) = request.admission.sent.take() else {
+            return;
+        };
+        let (now, proxy) = (self.now, &self.proxy);
+        let protection = &proxy.overload.protection;
+        let waited = now.since(sent.at());
+        let is_response = matches!(end, AttemptEnd::Success | AttemptEnd::Error);
+        if !self.settings.protects_from_overload
+            || (is_response && !protection.wants_response(sent, waited, now))
+        {
+            return;
+        }
+        let slot = match &mut request.admission.stage {
+            Stage::Passed(slot) => slot.take(),
+            Stage::Unlimited | Stage::Held(_) => None,
+        };
+        // The shell reports an abandoned attempt after it has stopped counting it.
+        let own = u32::from(!is_response);
+        let waiting = || {
+            proxy
+                .endpoints
+                .iter()
+                .map(|endpoint| endpoint.load.waiting())
+                .sum::<u32>()
+                - own
+        };
+        let listed = self.servers.iter().filter(|server| server.listed).count() as u32;
+        protection.record(
+            (sent, source(request)),
+            slot,
+            (end, waited),
+            (listed, waiting),
+            now,
+        );
+        self.wake_queue();
+    }
+
+    /// Gives back what a request that ends still has of the protection. True if it was ever held.
+    pub(super) fn leave_overload_limit(&mut self, request: &mut Request) -> bool {
+        let overload = &mut self.proxy.overload;
+        match std::mem::take(&mut request.admission.stage) {
+            Stage::Held(spot) => {
+                overload.queue.remove(spot);
+                overload.protection.count_shed(self.now);
+            }
+            Stage::Passed(Some(slot)) => {
+                overload.protection.release(&slot, self.now);
+                self.wake_queue();
+            }
+            Stage::Unlimited | Stage::Passed(None) => {}
+        }
+        request.admission.was_held
+    }
+
+    /// True if a retry would take the service's time from requests that wait.
+    pub(super) fn competes_for_slots(&self, request: &Request) -> bool {
+        matches!(request.admission.stage, Stage::Passed(_)) && !self.proxy.overload.queue.is_empty()
+    }
+
+    pub(super) fn note_overload(&mut self) {
+        if self.proxy.overload.protection.report(self.now).is_some() {
+            self.last_engaged = Some(self.now);
+        }
+    }
+
+    fn wake_queue(&mut self) {
+        if !self.proxy.overload.queue.is_empty() {
+            self.schedule(Duration::ZERO, Event::Admit);
+        }
+    }
+}
