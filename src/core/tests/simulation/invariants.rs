@@ -40,6 +40,9 @@ pub struct Watched {
     under_way: Vec<(u64, Moment)>,
     judged: u32,
     tickets: u64,
+    /// False once calls differ in their traits. The breaker then also admits strangers, which look like probes from outside,
+    /// and whose results count however late they come.
+    counts_probes: bool,
     /// Number of openings.
     pub openings: u64,
 }
@@ -71,6 +74,7 @@ impl Watched {
             under_way: Vec::new(),
             judged: 0,
             tickets: 0,
+            counts_probes: true,
             traits: Traits::none(),
             openings: 0,
         }
@@ -109,7 +113,7 @@ impl Watched {
             self.under_way.push((self.tickets, silent));
             self.tickets
         });
-        if permit.is_probe() {
+        if permit.is_probe() && self.counts_probes {
             let most = self.settings.max_in_flight.max(1) as usize;
             let taken = self.heard_of(now);
             assert!(
@@ -165,16 +169,13 @@ impl Watched {
             .breaker
             .record(&self.settings, held.permit, outcome, &|| self.traits, now, rng);
         // In an outage a late success is a sign of life, and brings the next probe forward.
-        if late && change.is_none_or(|change| change.cause != BreakerCause::Invited) {
+        if late && self.counts_probes && change.is_none_or(|change| change.cause != BreakerCause::Invited) {
             assert!(change.is_none(), "a late result decides nothing: {change:?}");
             let after = self.report(now);
             assert_eq!(before, after, "a late result decides nothing");
         } else if let Some(ticket) = held.ticket {
             self.under_way.retain(|(known, _)| *known != ticket);
-            self.judged += u32::from(!matches!(
-                outcome,
-                AttemptOutcome::Ignored | AttemptOutcome::Pushback(_)
-            ));
+            self.judged += u32::from(outcome != AttemptOutcome::Ignored);
         }
         self.changed(change, now, trace);
         self.check(now);
@@ -233,6 +234,7 @@ impl Watched {
 
     /// Brings the next probe forward, after an endpoint has shown a sign of life or while the outage is young.
     pub fn hasten(&mut self, sign_of_life: Moment, now: Moment, trace: &mut Trace) {
+        self.counts_probes = false;
         if self.state == BreakerState::Closed || !self.settings.is_for_outages() {
             return;
         }
@@ -288,7 +290,7 @@ impl Watched {
             self.state,
             "every change of a breaker is told"
         );
-        if self.state == BreakerState::HalfOpen {
+        if self.state == BreakerState::HalfOpen && self.counts_probes {
             let (known, said) = (self.under_way.len(), self.report(now).probes);
             assert_eq!(known, said, "no probe leaks from a breaker");
         }

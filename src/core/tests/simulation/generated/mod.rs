@@ -11,6 +11,7 @@ mod world;
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bellwether_core::balance::BalancePolicy;
@@ -154,18 +155,20 @@ fn search() {
     let work = || {
         let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         let seeds = seeds.take_while(|seed| *seed < first + count);
-        seeds
-            .map(|seed| examine(seed, World::draw(seed)))
-            .collect::<Vec<_>>()
+        // A broken invariant must not cost the results of all other seeds.
+        let examined = seeds.map(|seed| catch_unwind(|| examine(seed, World::draw(seed))).map_err(|_panic| seed));
+        examined.collect::<Vec<_>>()
     };
     let results: Vec<_> = std::thread::scope(|scope| {
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
         let threads: Vec<_> = (0..cores).map(|_| scope.spawn(work)).collect();
         threads
             .into_iter()
-            .flat_map(|thread| thread.join().expect("no invariant is broken"))
+            .flat_map(|thread| thread.join().expect("panics are caught"))
             .collect()
     });
+    let broken: Vec<u64> = results.iter().filter_map(|result| result.as_ref().err().copied()).collect();
+    let results: Vec<_> = results.into_iter().flatten().collect();
     let [ours, plain] =
         [0, 1].map(|side| 100.0 * results.iter().map(|(served, _)| served[side]).sum::<f64>() / count as f64);
     let mut findings: Vec<Finding> = results.into_iter().filter_map(|(_, finding)| finding).collect();
@@ -182,4 +185,5 @@ fn search() {
         "{} of {count} worlds show harm. In the mean world, {ours:.2} % of the calls are served, against {plain:.2} %.",
         findings.len()
     );
+    assert!(broken.is_empty(), "these seeds break an invariant: {broken:?}");
 }
