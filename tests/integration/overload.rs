@@ -1,5 +1,5 @@
-//! Overload protection with real sockets. The simulation in `src/core/tests/overload` has the many shapes of traffic, and
-//! `benches/overload` the figures.
+//! Overload protection with real sockets. The simulation in `src/core/tests/simulation/overload` has the many shapes of
+//! traffic, and `benches/overload` the figures.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

@@ -6,6 +6,9 @@
 //! beats get lost; the proxy itself is starved. Then everything is mended, and after the time that the settings promise
 //! nothing may be left of it. What must hold meanwhile is written in `invariants` and at the end of `proxy`.
 //!
+//! The same proxies and servers also run given lists of calls (`play`). `outage` uses that to test the default circuit breaker,
+//! `overload` to test overload protection, and `generated` to search for harm that the default policies do together.
+//!
 //! A run that breaks an invariant prints its seed, the invariant and the last things that happened. That seed again:
 //!
 //! ```text
@@ -29,6 +32,8 @@ mod generated;
 mod hangs;
 mod invariants;
 mod nemesis;
+mod outage;
+mod overload;
 mod play;
 mod promise;
 mod proxy;

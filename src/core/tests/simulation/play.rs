@@ -1,5 +1,6 @@
 //! Clients that make a given list of calls, so that different proxies can get the very same requests. All times are in seconds.
 
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -29,6 +30,33 @@ impl Call {
             order,
             tries: 1,
             then: None,
+        }
+    }
+}
+
+pub fn exponential(mean: f64, rng: &mut Prng) -> f64 {
+    -mean * (1.0 - rng.unit()).ln()
+}
+
+/// The times at which clients come that do not know of each other, at `rate` per second on average.
+pub fn arrivals(rate: f64, during: Range<f64>, rng: &mut Prng) -> Vec<f64> {
+    let mut times = Vec::new();
+    let mut at = during.start + exponential(1.0 / rate, rng);
+    while at < during.end {
+        times.push(at);
+        at += exponential(1.0 / rate, rng);
+    }
+    times
+}
+
+/// A part of a path for each number. It has no digits, which the proxy would take for an ID.
+pub fn word(mut number: u32) -> String {
+    let mut word = String::new();
+    loop {
+        word.push(char::from(b'a' + (number % 26) as u8));
+        number /= 26;
+        if number == 0 {
+            return word;
         }
     }
 }

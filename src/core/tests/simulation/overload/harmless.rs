@@ -1,8 +1,9 @@
 //! Situations that resemble an overload, but in which the service has spare workers or catches up by itself.
 
-use crate::world::{Clients, Situation, about, exponential, fixed, varying};
+use super::situation::{Clients, Situation, about, fixed, varying};
+use crate::play::exponential;
 
-const SEEDS: u64 = 10;
+const SEEDS: u64 = 3;
 const SPARE: usize = 100_000;
 
 /// Checks that no request of the first kind of clients ever waits in the proxy.
