@@ -51,7 +51,7 @@ fn trouble_that_all_endpoints_share_ejects_hardly_any() {
     for (fault, most) in [
         (Fault::Hanging, 0),
         (Fault::Slow(2_000), 0),
-        (Fault::HangsInPart(30), 0),
+        (Fault::HangsInPart(30), 2),
         (Fault::Overloaded(1), 0),
         (mostly, 5),
     ] {

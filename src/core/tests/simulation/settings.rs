@@ -75,6 +75,8 @@ pub enum Rule {
     LastOneFails,
     /// The breaker tells requests apart by their operation and caller.
     Traits,
+    /// An endpoint that serves nothing is ejected for its rejections.
+    Rejections,
 }
 
 impl Settings {

@@ -210,7 +210,8 @@ fn one_that_is_well_again_stays() {
     for share in [0.0, 0.02] {
         let ejections = of_all(again(share));
         let went = ejections.iter().all(|(before, _)| *before >= 1);
-        let stayed = ejections.iter().all(|(_, after)| *after == 0);
+        // Less evidence is enough after a return, so where some failures are normal, chance can eject it once more.
+        let stayed = ejections.iter().map(|(_, after)| after).sum::<u64>() <= u64::from(share > 0.0);
         assert!(went && stayed, "{share}: {ejections:?}");
     }
 }

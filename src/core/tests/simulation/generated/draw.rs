@@ -41,6 +41,7 @@ impl World {
             proxies: *of(rng, &[1, 1, 3]),
             policy: BalancePolicy::default(),
             has_health_checks: rng.chance(0.4),
+            has_authorization: false,
             machines: Vec::new(),
             on_disconnect: *of(
                 rng,
@@ -62,6 +63,7 @@ impl World {
             let incident = world.draw_incident(rng);
             world.events.push(incident);
         }
+        world.has_authorization = rng.chance(0.7);
         world
     }
 
@@ -124,7 +126,7 @@ impl World {
             let differences = [
                 Difference::AddsOptional(operation),
                 Difference::AddsRequired(operation),
-                Difference::Revokes(crowd),
+                Difference::Revokes(crowd, *of(rng, &[401, 401, 429])),
                 Difference::Breaks(operation),
             ];
             self.events.push(Event::Upgrade {
@@ -152,9 +154,10 @@ impl World {
                     Trouble::Hangs,
                     Trouble::Fails(*of(rng, &[500, 503])),
                 ];
-                let (some, others) = (rng.next_u64(), rng.next_u64());
+                let share = *of(rng, &[0.1, 0.5, 0.85, 1.0]);
+                let some = (0..64).fold(0, |bits, bit| bits | u64::from(rng.chance(share)) << bit);
                 Event::Dependency {
-                    operations: *of(rng, &[u64::MAX, some, some | others, 1, 2]),
+                    operations: *of(rng, &[some, some, some, 1, 2]),
                     trouble: *of(rng, &troubles),
                     is_gradual: rng.chance(0.3),
                 }

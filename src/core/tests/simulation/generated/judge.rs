@@ -6,6 +6,8 @@
 
 use std::fmt;
 
+use bellwether_core::Prng;
+
 use super::traffic::Traffic;
 use super::world::World;
 use crate::play::Play;
@@ -19,6 +21,9 @@ const TOLERATED_LOSS: f64 = 0.05;
 const TOLERATED_SHIFT: f64 = 0.10;
 /// For each run, the standard errors by which a loss must exceed what is tolerated for the comparison to go on.
 const CERTAINTY: [f64; 8] = [0.7, 1.0, 1.5, 2.0, 2.0, 2.5, 2.5, 3.0];
+/// A quiet world is repeated within each run until it has had this many calls, or its small groups could show nothing.
+const LEAST_CALLS: usize = 1_200;
+const MOST_REPEATS: usize = 8;
 /// Runs and standard errors that are enough to end a comparison early.
 const BEYOND_DOUBT: (usize, f64) = (3, 8.0);
 
@@ -114,7 +119,9 @@ impl Tally {
     }
 
     fn variance(self) -> f64 {
-        self.share() * (1.0 - self.share()) / self.whole.max(1.0)
+        // One call of one is no certainty, so the share is pulled towards a half.
+        let share = (self.part + 1.0) / (self.whole + 2.0);
+        share * (1.0 - share) / self.whole.max(1.0)
     }
 
     fn plus(self, other: Self) -> Self {
@@ -125,8 +132,7 @@ impl Tally {
     }
 }
 
-fn tallies(world: &World, traffic: &Traffic, play: &Play) -> Vec<Tally> {
-    let mut tallies = vec![Tally::default(); GROUPS];
+fn count(world: &World, traffic: &Traffic, play: &Play, tallies: &mut [Tally]) {
     let stops = world.abrupt_stops();
     for visit in &play.visits {
         let fate = &traffic.fates[visit.call];
@@ -172,7 +178,6 @@ fn tallies(world: &World, traffic: &Traffic, play: &Play) -> Vec<Tally> {
             }
         }
     }
-    tallies
 }
 
 /// A group that does worse with our proxy.
@@ -246,6 +251,7 @@ pub struct Comparison {
     /// The shares of all calls from the start of the period on that were served, with our proxy and with the plain one.
     pub served: [f64; 2],
     pub has_engaged_overload_protection: bool,
+    pub has_opened_breaker: bool,
 }
 
 pub fn compare(world: &World, settings: &Settings, seed: u64) -> Comparison {
@@ -253,17 +259,32 @@ pub fn compare(world: &World, settings: &Settings, seed: u64) -> Comparison {
 }
 
 pub fn compare_groups(world: &World, settings: &Settings, mut suspects: Vec<Group>, seed: u64) -> Comparison {
+    let mut seeds = Prng::new(seed);
     let mut runs = Vec::new();
     let (mut long_waits, mut requests, mut has_engaged_overload_protection) = (0, 0, false);
+    let mut has_opened_breaker = false;
     loop {
-        let seed = seed * CERTAINTY.len() as u64 + runs.len() as u64;
-        let traffic = Traffic::draw(world, seed);
-        let [ours, plain] =
-            [settings.clone(), settings.plain()].map(|settings| world.run(settings, &traffic, seed));
-        long_waits += plain.sim.stats.long_waits;
-        requests += plain.sim.stats.requests;
-        has_engaged_overload_protection |= ours.sim.last_engaged.is_some();
-        runs.push([ours, plain].map(|play| tallies(world, &traffic, &play)));
+        let mut sums = [(); 2].map(|()| vec![Tally::default(); GROUPS]);
+        let mut calls = 0;
+        for _ in 0..MOST_REPEATS {
+            let seed = seeds.next_u64();
+            let traffic = Traffic::draw(world, seed);
+            let plays =
+                [settings.clone(), settings.plain()].map(|settings| world.run(settings, &traffic, seed));
+            for (sums, play) in sums.iter_mut().zip(&plays) {
+                count(world, &traffic, play, sums);
+            }
+            let [ours, plain] = plays;
+            long_waits += plain.sim.stats.long_waits;
+            requests += plain.sim.stats.requests;
+            has_engaged_overload_protection |= ours.sim.last_engaged.is_some();
+            has_opened_breaker |= ours.visits.iter().any(|visit| visit.last.how == "breaker_open");
+            calls += plain.visits.len();
+            if calls >= LEAST_CALLS {
+                break;
+            }
+        }
+        runs.push(sums);
 
         let total = |phase| {
             Group {
@@ -297,6 +318,7 @@ pub fn compare_groups(world: &World, settings: &Settings, mut suspects: Vec<Grou
                 harms,
                 served,
                 has_engaged_overload_protection,
+                has_opened_breaker,
             };
         }
         // The first run may miss a small group, so all groups get a second one.

@@ -3,7 +3,9 @@
 //! Hand-picked situations find only what somebody has already imagined. Here a seed decides the servers, operations, clients and
 //! events, and all default policies run together. `docs/contributing/testing.md` explains how to search and how to read a finding.
 
+mod causes;
 mod draw;
+mod findings;
 mod judge;
 mod service;
 mod traffic;
@@ -14,13 +16,17 @@ use std::fmt;
 use std::panic::catch_unwind;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bellwether_core::balance::BalancePolicy;
 use bellwether_core::health::HealthSettings;
 
-use self::judge::{Comparison, Harm, compare, compare_groups};
+use self::causes::{Known, Policy};
+use self::judge::{Comparison, Harm, Measure, compare, compare_groups};
 use self::world::World;
 use crate::number;
-use crate::settings::{PLAIN_RETRY, Settings};
+use crate::settings::Settings;
+
+/// Seeds of an ordinary test run, and the findings of a known kind that a quarter of them may have.
+const SEEDS: u64 = 300;
+const MOST_KNOWN: usize = 5;
 
 impl World {
     fn defaults(&self) -> Settings {
@@ -33,39 +39,18 @@ impl World {
     }
 }
 
-/// A part of the defaults that can be turned off, to find out whether it causes a harm.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Policy {
-    OverloadProtection,
-    Ejection,
-    Balancer,
-    Breaker,
-    SlowStart,
-    Retries,
-    HealthChecks,
-}
-
-impl Policy {
-    fn turned_off(self, mut settings: Settings) -> Settings {
-        match self {
-            Self::OverloadProtection => settings.protects_from_overload = false,
-            Self::Ejection => settings.outlier = None,
-            Self::Balancer => settings.policy = BalancePolicy::RoundRobin,
-            Self::Breaker => settings.route_breaker = None,
-            Self::SlowStart => settings.slow_start = None,
-            Self::Retries => (settings.retry, settings.budget) = (&PLAIN_RETRY, None),
-            Self::HealthChecks => settings.checks = None,
-        }
-        settings
-    }
-}
-
 struct Finding {
     seed: u64,
     world: World,
     comparison: Comparison,
-    /// The policies without any one of which the worst harm disappears.
-    causes: Vec<Policy>,
+    cause: Cause,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Cause {
+    /// The worst harm disappears without this policy, or no single policy explains it.
+    New(Option<Policy>),
+    Known(Known),
 }
 
 impl Finding {
@@ -77,37 +62,58 @@ impl Finding {
 impl fmt::Display for Finding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "seed {}: {}", self.seed, self.worst())?;
+        // One further harm of each other kind often shows how the worst one comes about.
+        let kind = |harm: &Harm| {
+            (
+                matches!(harm.group.measure, Measure::Share(_)),
+                harm.ours > harm.plain,
+            )
+        };
+        let mut shown = vec![kind(self.worst())];
+        for harm in &self.comparison.harms {
+            if !shown.contains(&kind(harm)) {
+                shown.push(kind(harm));
+                writeln!(f, "  and {harm}")?;
+            }
+        }
         let [ours, plain] = self.comparison.served.map(|share| 100.0 * share);
         writeln!(
             f,
-            "  in total {ours:.0} % are served, against {plain:.0} %; the harm disappears without {:?}",
-            self.causes
+            "  in total {ours:.0} % are served, against {plain:.0} %; cause: {:?}",
+            self.cause
         )?;
         self.world.fmt(f)
     }
 }
 
 /// Compares the proxies in one world. Returns the shares of all calls that they serve, and the harm if there is any.
-fn examine(seed: u64, world: World) -> ([f64; 2], Option<Finding>) {
+fn examine(seed: u64) -> ([f64; 2], Option<Finding>) {
+    let world = World::draw(seed);
     let mut settings = world.defaults();
     let mut comparison = compare(&world, &settings, seed);
     let served = comparison.served;
     if comparison.harms.is_empty() {
         return (served, None);
     }
-    // The overload protection could hide the harm of another policy in the same world, so that is looked for without it.
-    if comparison.has_engaged_overload_protection {
-        settings = Policy::OverloadProtection.turned_off(settings);
+    // Known harm could hide a new one in the same world, so the world must be harmless once its causes are turned off.
+    for known in Known::ALL {
+        if !known.is_possible(&world, &comparison) {
+            continue;
+        }
+        settings = known
+            .policies()
+            .iter()
+            .fold(settings, |settings, policy| policy.turned_off(settings));
         let without = compare(&world, &settings, seed);
         if without.harms.is_empty() {
-            let causes = vec![Policy::OverloadProtection];
+            let cause = Cause::Known(known);
             return (
                 served,
                 Some(Finding {
                     seed,
                     world,
                     comparison,
-                    causes,
+                    cause,
                 }),
             );
         }
@@ -116,34 +122,61 @@ fn examine(seed: u64, world: World) -> ([f64; 2], Option<Finding>) {
     let worst = comparison.harms[0].group;
     let is_cause = |policy: &Policy| {
         let without = policy.turned_off(settings.clone());
-        let has_effect = match policy {
-            Policy::Balancer => world.policy != without.policy,
-            Policy::HealthChecks => world.has_health_checks,
-            _ => true,
-        };
-        has_effect
-            && compare_groups(&world, &without, vec![worst], seed)
-                .harms
-                .is_empty()
+        compare_groups(&world, &without, vec![worst], seed)
+            .harms
+            .is_empty()
     };
-    let policies = [
-        Policy::Balancer,
-        Policy::Ejection,
-        Policy::Breaker,
-        Policy::SlowStart,
-        Policy::Retries,
-        Policy::HealthChecks,
-    ];
-    let causes = policies.into_iter().find(is_cause).into_iter().collect();
+    let cause = Cause::New(Policy::ALL.into_iter().find(is_cause));
     (
         served,
         Some(Finding {
             seed,
             world,
             comparison,
-            causes,
+            cause,
         }),
     )
+}
+
+/// Checks a quarter of the seeds of an ordinary test run.
+fn part(part: u64) {
+    let findings: Vec<Finding> = (part..SEEDS)
+        .step_by(4)
+        .filter_map(|seed| examine(seed).1)
+        .collect();
+    let report = findings
+        .iter()
+        .map(Finding::to_string)
+        .collect::<Vec<_>>()
+        .join("\n");
+    assert!(
+        findings
+            .iter()
+            .all(|finding| matches!(finding.cause, Cause::Known(_))),
+        "{report}"
+    );
+    // A new fault could pass for a known one, so their number is limited too.
+    assert!(findings.len() <= MOST_KNOWN, "{report}");
+}
+
+#[test]
+fn the_defaults_harm_no_group_0_of_4() {
+    part(0);
+}
+
+#[test]
+fn the_defaults_harm_no_group_1_of_4() {
+    part(1);
+}
+
+#[test]
+fn the_defaults_harm_no_group_2_of_4() {
+    part(2);
+}
+
+#[test]
+fn the_defaults_harm_no_group_3_of_4() {
+    part(3);
 }
 
 #[test]
@@ -156,7 +189,7 @@ fn search() {
         let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         let seeds = seeds.take_while(|seed| *seed < first + count);
         // A broken invariant must not cost the results of all other seeds.
-        let examined = seeds.map(|seed| catch_unwind(|| examine(seed, World::draw(seed))).map_err(|_panic| seed));
+        let examined = seeds.map(|seed| catch_unwind(|| examine(seed)).map_err(|_panic| seed));
         examined.collect::<Vec<_>>()
     };
     let results: Vec<_> = std::thread::scope(|scope| {
@@ -167,7 +200,10 @@ fn search() {
             .flat_map(|thread| thread.join().expect("panics are caught"))
             .collect()
     });
-    let broken: Vec<u64> = results.iter().filter_map(|result| result.as_ref().err().copied()).collect();
+    let broken: Vec<u64> = results
+        .iter()
+        .filter_map(|result| result.as_ref().err().copied())
+        .collect();
     let results: Vec<_> = results.into_iter().flatten().collect();
     let [ours, plain] =
         [0, 1].map(|side| 100.0 * results.iter().map(|(served, _)| served[side]).sum::<f64>() / count as f64);
@@ -175,10 +211,10 @@ fn search() {
     findings.sort_by(|a, b| b.worst().excess.total_cmp(&a.worst().excess));
     let mut by_cause = BTreeMap::<_, Vec<&Finding>>::new();
     for finding in &findings {
-        by_cause.entry(&finding.causes).or_default().push(finding);
+        by_cause.entry(finding.cause).or_default().push(finding);
     }
-    for (causes, findings) in &by_cause {
-        println!("=== {causes:?}: {} worlds\n", findings.len());
+    for (cause, findings) in &by_cause {
+        println!("=== {cause:?}: {} worlds\n", findings.len());
         findings.iter().for_each(|finding| println!("{finding}"));
     }
     println!(

@@ -97,13 +97,15 @@ impl Service {
                     Difference::AddsRequired(operation) if operation == fate.operation && !is_new => {
                         Response::wrong(404, AT_ONCE)
                     }
-                    Difference::Revokes(crowd) if crowd == fate.crowd && at >= period.start => match is_new {
-                        true => Response::correct(401, AT_ONCE),
-                        false => Response {
-                            is_correct: false,
-                            ..usual
-                        },
-                    },
+                    Difference::Revokes(crowd, status) if crowd == fate.crowd && at >= period.start => {
+                        match is_new {
+                            true => Response::correct(status, AT_ONCE),
+                            false => Response {
+                                is_correct: false,
+                                ..usual
+                            },
+                        }
+                    }
                     Difference::Breaks(operation)
                         if operation == fate.operation && is_new && at < period.end =>
                     {
@@ -149,10 +151,9 @@ impl Application for Service {
         if self.is_over_quota(server, at) {
             return Response::wrong(429, AT_ONCE);
         }
-        let (mut response, mut is_local) = self.usual(&fate, server, at);
+        let (mut response, is_local) = self.usual(&fate, server, at);
         if let Some(status) = self.world.crowds[fate.crowd].refused_with {
-            response = Response::correct(status, AT_ONCE);
-            is_local = true;
+            return Response::correct(status, AT_ONCE);
         }
         for event in &self.world.events {
             response = self.apply(*event, &fate, server, at, (response, is_local));

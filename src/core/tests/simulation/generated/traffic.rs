@@ -4,11 +4,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bellwether_core::Prng;
+use bellwether_core::outlier::RequestPattern;
 
 use super::draw::between;
 use super::world::{Crowd, Event, Kind, Url, World};
 use crate::client::Order;
-use crate::play::Call;
+use crate::play::{Call, word};
 
 /// What the world knows about a call, and the proxy does not.
 #[derive(Debug, Clone, Copy)]
@@ -52,18 +53,6 @@ impl Traffic {
         Self {
             calls: builder.calls.into(),
             fates: builder.fates.into(),
-        }
-    }
-}
-
-/// A word without digits, which the proxy would take for an ID.
-fn word(mut number: u32) -> String {
-    let mut word = String::new();
-    loop {
-        word.push(char::from(b'a' + (number % 26) as u8));
-        number /= 26;
-        if number == 0 {
-            return word;
         }
     }
 }
@@ -137,12 +126,16 @@ impl Builder<'_> {
         let caller = 10_000 * index as u32 + rng.below(addresses);
         // No client waits forever for a stream that has no content.
         let patience = patience.unwrap_or(120.0);
-        let order = Order {
+        let mut order = Order {
             leaves: Some(Duration::from_secs_f64(patience)),
             needs_worker: operation.kind == Kind::Ordinary,
             is_stream: operation.kind == Kind::Stream,
             ..Order::new(operation.method, &target, caller)
         };
+        if world.has_authorization {
+            let path = target.split('?').next().unwrap_or_default();
+            order.operation.pattern = RequestPattern::of(operation.method, path, true);
+        }
         let factor = match operation.is_wide {
             // A log-normal distribution with a mean of 1.
             true => ((0..3).map(|_| between(rng, -1.0, 1.0)).sum::<f64>() - 0.5).exp(),

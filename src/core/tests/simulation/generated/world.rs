@@ -12,6 +12,8 @@ pub struct World {
     pub proxies: usize,
     pub policy: BalancePolicy,
     pub has_health_checks: bool,
+    /// True if each crowd sends its key in an `Authorization` header, rather than where the proxy does not see it.
+    pub has_authorization: bool,
     pub machines: Vec<Machine>,
     pub on_disconnect: OnDisconnect,
     /// The most popular come first.
@@ -139,8 +141,8 @@ pub enum Difference {
     AddsOptional(usize),
     /// The same, but the 404 is of no use to them.
     AddsRequired(usize),
-    /// It knows that the key of this crowd has been revoked. The old version wrongly goes on accepting it.
-    Revokes(usize),
+    /// It refuses this crowd with this status, because its key has been revoked or limited. The old version wrongly accepts it.
+    Revokes(usize, u16),
     /// It fails on this operation with 500, until it is rolled back at the end of the period.
     Breaks(usize),
 }

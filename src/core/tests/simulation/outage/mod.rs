@@ -18,8 +18,10 @@ use bellwether_core::breaker::{Breaker, BreakerSettings, BreakerState, Force, Tr
 use bellwether_core::{AttemptOutcome, Moment, Origin, Prng};
 
 use self::scene::{Crowd, End, Request, Scene, behind};
+use crate::client::Order;
+use crate::play::{Call, Play};
 use crate::settings::{Rule, Settings};
-use crate::world::Response;
+use crate::world::{Application, Response, Server};
 
 const SEEDS: u64 = 8;
 
@@ -390,4 +392,42 @@ fn streams_that_are_ended_because_they_are_quiet_open_no_breaker() {
         }
         assert_eq!(breaker.state() == BreakerState::Open, opens, "{verdict:?}");
     }
+}
+
+#[test]
+fn a_batch_job_with_bad_records_loses_none_of_its_good_ones() {
+    struct Records;
+    impl Application for Records {
+        fn respond(&mut self, call: usize, _: usize, _: f64) -> Response {
+            match call {
+                50..170 => Response::wrong(500, 0.06),
+                _ => Response::correct(200, 0.06),
+            }
+        }
+    }
+    // The quicker the job is refused, the more records it runs through before the breaker closes again.
+    let record = |nth: usize| Call {
+        at: (nth == 0).then_some(0.0),
+        then: (nth < 399).then_some((nth + 1, 0.001)),
+        ..Call::new(0.0, Order::new("POST", "/records", 1))
+    };
+    let served = |without| {
+        let settings = Settings {
+            without,
+            ..behind(BreakerSettings::default())
+        };
+        let servers = vec![Server::new(Duration::ZERO, true)];
+        let mut play = Play::new(
+            settings,
+            servers,
+            Records,
+            ((0..400).map(record).collect(), 60.0),
+            1,
+        );
+        play.finish();
+        play.visits.iter().filter(|visit| visit.last.is_correct).count()
+    };
+    assert_eq!(served(None), 280);
+    let control = served(Some(Rule::OneCaller));
+    assert!(control < 250, "{control}");
 }

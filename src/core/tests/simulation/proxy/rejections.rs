@@ -6,6 +6,7 @@ use bellwether_core::{AttemptOutcome, Origin};
 
 use super::{Attempt, Sim};
 use crate::client::Order;
+use crate::settings::Rule;
 
 impl Sim {
     /// Decides whether the response that has just begun is compared.
@@ -13,6 +14,7 @@ impl Sim {
         let is_compared = attempt.choice == Choice::Balanced
             && !attempt.has_failed_before
             && self.servers.len() > 1
+            && self.settings.has(Rule::Rejections)
             && self
                 .settings
                 .outlier

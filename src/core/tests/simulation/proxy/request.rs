@@ -415,6 +415,7 @@ impl Sim {
             Step::Content => {
                 request.attempts[place].awaits_content = false;
                 self.report_sample(&mut request.attempts[place]);
+                self.judge_stream(&mut request, place);
             }
             Step::Refused => {
                 let (ending, kind) = self.refusal(server);
@@ -555,6 +556,22 @@ impl Sim {
             self.close(loser);
         }
         self.forward(id, request, attempt);
+    }
+
+    /// Takes the first content of a stream for its success, so that a probe does not last as long as the stream.
+    fn judge_stream(&mut self, request: &mut Request, place: usize) {
+        if request.attempts[place].status != 200 {
+            return;
+        }
+        if let (Some(held), Some(breaker)) = (request.permit.take(), &mut self.proxy.breaker) {
+            breaker.record(
+                held,
+                AttemptOutcome::Success,
+                self.now,
+                &mut self.rng,
+                self.trace.get_mut(),
+            );
+        }
     }
 
     /// Passes a response on; its body follows.

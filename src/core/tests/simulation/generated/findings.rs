@@ -1,0 +1,294 @@
+//! Harm that the search has found, each reduced to a small world. A seed would stand for another world as soon as the generator changes.
+
+use bellwether_core::balance::BalancePolicy;
+
+use super::judge::compare;
+use super::world::{Crowd, Difference, Event, Kind, Machine, Operation, Shutdown, Url, World};
+use crate::settings::{Rule, Settings};
+use crate::world::{Fault, OnDisconnect};
+
+const READ: Operation = Operation {
+    method: "GET",
+    url: Url::WithId,
+    kind: Kind::Ordinary,
+    popularity: 1.0,
+    seconds: 0.05,
+    is_wide: false,
+    cached: 0.0,
+    missing: 0.0,
+};
+const HALF_READS: Operation = Operation {
+    popularity: 0.5,
+    ..READ
+};
+const HALF_WRITES: Operation = Operation {
+    method: "POST",
+    ..HALF_READS
+};
+
+const MACHINE: Machine = Machine {
+    weight: 1,
+    slowness: 1.0,
+    distance: 0.0,
+    workers: None,
+    quota: None,
+};
+
+const fn crowd(rate: f64) -> Crowd {
+    Crowd {
+        rate,
+        closed_loop: None,
+        addresses: 1_000,
+        patience: Some(5.0),
+        tries: 1,
+        only: None,
+        refused_with: None,
+    }
+}
+
+fn world(machines: &[Machine], operations: &[Operation], rate: f64, event: Event) -> World {
+    World {
+        proxies: 1,
+        policy: BalancePolicy::default(),
+        has_health_checks: false,
+        has_authorization: true,
+        machines: machines.to_vec(),
+        on_disconnect: OnDisconnect::Continues,
+        operations: operations.to_vec(),
+        crowds: vec![crowd(rate)],
+        period: 15.0..45.0,
+        events: vec![event],
+    }
+}
+
+const fn first_server(difference: Difference) -> Event {
+    Event::Upgrade {
+        servers: 1,
+        difference,
+    }
+}
+
+const fn restarts(shutdown: Shutdown) -> Event {
+    Event::Restarts {
+        shutdown,
+        down: 0.5,
+        cold: 1.0,
+    }
+}
+
+#[track_caller]
+fn assert_harmless(world: &World) {
+    if let Some(harm) = compare(world, &world.defaults(), 0).harms.first() {
+        panic!("{harm}\n{world}");
+    }
+}
+
+#[test]
+fn a_canary_with_a_new_operation_gets_only_its_share() {
+    let machines = [MACHINE, Machine { weight: 9, ..MACHINE }];
+    for policy in [BalancePolicy::RoundRobin, BalancePolicy::PeakEwma] {
+        let world = world(
+            &machines,
+            &[HALF_READS, HALF_WRITES],
+            30.0,
+            first_server(Difference::AddsOptional(0)),
+        );
+        assert_harmless(&World { policy, ..world });
+    }
+}
+
+#[test]
+fn the_first_upgraded_server_is_not_overloaded() {
+    let machines = [Machine {
+        workers: Some(4),
+        ..MACHINE
+    }; 2];
+    let operations = [
+        Operation {
+            seconds: 0.001,
+            ..HALF_READS
+        },
+        Operation {
+            seconds: 0.6,
+            ..HALF_WRITES
+        },
+    ];
+    assert_harmless(&world(
+        &machines,
+        &operations,
+        16.0,
+        first_server(Difference::AddsOptional(0)),
+    ));
+}
+
+#[test]
+fn a_server_that_lacks_a_write_gets_only_its_share_of_the_reads() {
+    let upgrade = Event::Upgrade {
+        servers: 2,
+        difference: Difference::AddsRequired(1),
+    };
+    assert_harmless(&world(&[MACHINE; 3], &[HALF_READS, HALF_WRITES], 30.0, upgrade));
+}
+
+#[test]
+fn a_placeholder_does_not_displace_the_servers_that_work() {
+    let lookups = [Operation { missing: 0.4, ..READ }];
+    assert_harmless(&world(
+        &[MACHINE; 2],
+        &lookups,
+        30.0,
+        Event::Placeholder { is_quick: false },
+    ));
+    assert_harmless(&world(
+        &[MACHINE; 3],
+        &[READ],
+        30.0,
+        Event::Placeholder { is_quick: true },
+    ));
+}
+
+#[test]
+fn a_revoked_key_works_no_more_often_than_with_round_robin() {
+    for (size, refusing, status) in [(2, 1, 401), (3, 1, 401), (4, 3, 401), (4, 3, 429)] {
+        let upgrade = Event::Upgrade {
+            servers: refusing,
+            difference: Difference::Revokes(0, status),
+        };
+        let mut world = world(&vec![MACHINE; size], &[READ], 30.0, upgrade);
+        world.crowds.push(crowd(0.5));
+        // The default balancer avoids an endpoint that throttles, which is a known trade-off.
+        if status == 429 {
+            world.policy = BalancePolicy::RoundRobin;
+        }
+        assert_harmless(&world);
+    }
+}
+
+#[test]
+fn an_abrupt_restart_loses_no_read() {
+    for url in [Url::WithId, Url::WithQuery, Url::WithName] {
+        let reads = [Operation {
+            url,
+            seconds: 0.5,
+            ..READ
+        }];
+        let mut world = world(&[MACHINE; 2], &reads, 6.0, restarts(Shutdown::Abrupt));
+        // With several proxies, more requests are the only one that their proxy has at a server.
+        world.proxies = 3;
+        assert_harmless(&world);
+    }
+}
+
+#[test]
+fn similar_servers_stay_within_their_quotas() {
+    let machines = [0.75, 1.0, 1.25].map(|slowness| Machine {
+        slowness,
+        quota: Some(6.0),
+        ..MACHINE
+    });
+    assert_harmless(&world(
+        &machines,
+        &[Operation {
+            seconds: 0.02,
+            ..READ
+        }],
+        12.0,
+        Event::ColdCache,
+    ));
+}
+
+#[test]
+fn a_restarted_server_does_not_stay_out_until_its_first_stream_ends() {
+    let machines = [Machine {
+        quota: Some(45.0),
+        ..MACHINE
+    }; 2];
+    let streams = [Operation {
+        kind: Kind::Stream,
+        ..READ
+    }];
+    let mut world = world(&machines, &streams, 70.0, restarts(Shutdown::Graceful));
+    world.period = 15.0..42.0;
+    assert_harmless(&world);
+}
+
+#[test]
+fn a_server_whose_restart_breaks_many_requests_returns_as_soon_as_it_is_back() {
+    let machines = [Machine {
+        quota: Some(65.0),
+        ..MACHINE
+    }; 2];
+    let writes = [Operation {
+        method: "POST",
+        seconds: 0.3,
+        ..READ
+    }];
+    assert_harmless(&world(&machines, &writes, 100.0, restarts(Shutdown::Abrupt)));
+}
+
+#[test]
+fn a_slow_new_operation_is_no_hang_although_the_old_version_rejects_it_at_once() {
+    let operations = [
+        Operation {
+            seconds: 2.0,
+            ..HALF_READS
+        },
+        HALF_WRITES,
+    ];
+    let mut world = world(
+        &[MACHINE; 2],
+        &operations,
+        30.0,
+        first_server(Difference::AddsRequired(0)),
+    );
+    world.policy = BalancePolicy::RoundRobin;
+    assert_harmless(&world);
+}
+
+/// The comparison must notice when a safeguard is taken away.
+#[test]
+fn without_its_safeguard_a_protection_does_harm() {
+    let quick_errors = world(
+        &[MACHINE; 2],
+        &[
+            Operation {
+                popularity: 0.95,
+                ..READ
+            },
+            Operation {
+                popularity: 0.05,
+                seconds: 0.001,
+                ..READ
+            },
+        ],
+        30.0,
+        first_server(Difference::AddsRequired(0)),
+    );
+
+    let slow_checks = Event::Fault {
+        servers: 3,
+        fault: Fault::SlowChecks,
+    };
+    let mut slow_checks = world(
+        &[Machine {
+            workers: Some(1),
+            ..MACHINE
+        }; 3],
+        &[READ],
+        27.0,
+        slow_checks,
+    );
+    slow_checks.has_health_checks = true;
+
+    for (world, rule) in [
+        (quick_errors, Rule::QuickErrors),
+        (slow_checks, Rule::LastOneGoes),
+    ] {
+        assert_harmless(&world);
+        let without = Settings {
+            without: Some(rule),
+            ..world.defaults()
+        };
+        assert!(!compare(&world, &without, 0).harms.is_empty(), "{rule:?}");
+    }
+}
