@@ -283,7 +283,7 @@ object! {
 object! {
     /// [Load balancing](resilience.md#load-balancing) chooses an endpoint for each request. As a shorthand, you can give just the value of `policy`.
     LoadBalancing = "load_balancing", short policy {
-        /// The algorithm. `peak_ewma` favours the endpoint that is likely to respond soonest, and `ring_hash` and `maglev` are consistent hashing. If `endpoints` have weights, the default becomes `round_robin`.
+        /// The algorithm. `peak_ewma` takes turns but avoids an endpoint that is clearly slower, busier or less reliable than the others, and `ring_hash` and `maglev` are consistent hashing. If `endpoints` have weights, the default becomes `round_robin`.
         policy: Sp<BalancePolicy> = "peak_ewma";
         /// The request attributes to hash, such as `client_ip`, which `ring_hash` and `maglev` require. Requests that have none of them are spread evenly.
         hash_on: Option<Sp<Many<HashKey>>> = none;

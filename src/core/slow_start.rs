@@ -44,8 +44,9 @@ pub fn floor(total: f32, ramping: f32) -> f32 {
 /// Factor at the beginning of the ramp.
 pub const LEAST: f32 = 0.1;
 
-/// Largest multiple of its own share that an endpoint may get because of the ramps of others.
-pub const MOST: f32 = 1.5;
+/// Largest multiple of its own share that an endpoint may get because of the ramps of others. A service that runs at
+/// 80 % of its capacity or its quota has no more to spare.
+pub const MOST: f32 = 1.25;
 
 #[cfg(test)]
 mod tests {
@@ -69,11 +70,10 @@ mod tests {
     }
 
     #[test]
-    fn nobody_gets_more_than_half_as_much_again() {
-        assert_eq!(floor(3.0, 2.0), 0.5, "the third of three gets half of all");
+    fn nobody_gets_more_than_a_quarter_above_its_share() {
         assert!(
-            (floor(2.0, 1.0) - 1.0 / 3.0).abs() < 1e-6,
-            "the other of two three quarters"
+            (floor(2.0, 1.0) - 0.6).abs() < 1e-6,
+            "the other of two gets five eighths"
         );
         assert_eq!(
             (floor(10.0, 1.0), floor(3.0, 0.0)),

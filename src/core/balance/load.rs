@@ -232,12 +232,20 @@ impl Load {
         self.hanging.load(Ordering::Relaxed)
     }
 
-    /// True if the share of errors is a quarter above that of `other`, which chance seldom does.
+    /// True if the share of errors is an eighth above that of `other`, or if `other` serves more than
+    /// twice as many of its requests.
     #[inline]
     pub(super) fn has_more_errors_than(&self, other: &Self) -> bool {
         // Ordering: Relaxed; a pick is a guess anyway.
         let own = self.errors.load(Ordering::Relaxed);
-        own != 0 && own.count_ones() >= other.errors.load(Ordering::Relaxed).count_ones() + u32::BITS / 4
+        if own == 0 {
+            return false;
+        }
+        let (served, there) = (
+            own.count_zeros(),
+            other.errors.load(Ordering::Relaxed).count_zeros(),
+        );
+        there >= served + u32::BITS / 8 || there > 2 * served
     }
 
     /// Ends an attempt that says nothing about the endpoint.

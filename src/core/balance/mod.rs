@@ -6,8 +6,8 @@
 //! returns a member that is not.
 //!
 //! For every [`BalancePolicy`]:
-//! * a member of weight 0 is never picked, and weights are honoured: by frequency (round robin, random), by load
-//!   (least request, peak EWMA), by share of the keys (ring hash, Maglev);
+//! * a member of weight 0 is never picked, and weights are honoured: by frequency (round robin, random, peak EWMA), by load
+//!   (least request), by share of the keys (ring hash, Maglev);
 //! * only the lowest priority number that has an eligible member is used;
 //! * if any member is eligible, one is picked;
 //! * equal seeds and members give equal picks.
@@ -33,8 +33,13 @@ pub use load::{Load, SavedLoad};
 pub use zone::ZoneSide;
 
 use self::{
-    bound::LoadBound, maglev::Maglev, peak_ewma::Typical, ring::HashRing, round_robin::RoundRobin,
-    tier::Tier, zone::ZoneShare,
+    bound::LoadBound,
+    maglev::Maglev,
+    peak_ewma::{Cost, Typical},
+    ring::HashRing,
+    round_robin::RoundRobin,
+    tier::Tier,
+    zone::ZoneShare,
 };
 use crate::{moment::Moment, rng::Prng};
 
@@ -47,7 +52,7 @@ pub enum BalancePolicy {
     Random,
     /// The less busy of two random members.
     LeastRequest,
-    /// The one of two random members that is expected to respond sooner, with failures counted as slowness.
+    /// Members in turn, except for one that is clearly slower, busier or less reliable than another.
     #[default]
     PeakEwma,
     /// The member next to the hash of the request on a circle; moves the fewest keys when members change.
@@ -328,7 +333,7 @@ enum PolicyState {
     RoundRobin(RoundRobin),
     Random,
     LeastRequest,
-    PeakEwma(Typical),
+    PeakEwma(RoundRobin, Typical),
     RingHash(HashRing, LoadBound),
     Maglev(Maglev, LoadBound),
 }
@@ -339,7 +344,9 @@ impl PolicyState {
             BalancePolicy::RoundRobin => Self::RoundRobin(RoundRobin::new(tier, members, seed)),
             BalancePolicy::Random => Self::Random,
             BalancePolicy::LeastRequest => Self::LeastRequest,
-            BalancePolicy::PeakEwma => Self::PeakEwma(Typical::new()),
+            BalancePolicy::PeakEwma => {
+                Self::PeakEwma(RoundRobin::shuffled(tier, members, seed), Typical::new())
+            }
             BalancePolicy::RingHash => Self::RingHash(HashRing::new(tier, members), LoadBound::new()),
             BalancePolicy::Maglev => Self::Maglev(Maglev::new(tier, members), LoadBound::new()),
         }
@@ -360,15 +367,24 @@ impl PolicyState {
         }
         match self {
             Self::RoundRobin(turns) => turns.pick(tier, members, now, rng),
-            Self::Random => tier
-                .draw_taking(members, now, rng)
-                .or_else(|| tier.any(members, rng)),
-            Self::LeastRequest => tier.cheaper(members, now, rng, least_request::cost),
-            Self::PeakEwma(typical) => {
+            Self::Random => tier.random(members, now, rng),
+            Self::LeastRequest => {
+                let first = tier.random(members, now, rng)?;
+                // One request in flight is mostly chance, and following it would share a quiet cluster by chance instead of by weight.
+                let margin = if tier.is_uniform() { 1.0 } else { 0.5 };
+                let limit = margin * least_request::cost(tier.load(first, members), tier.weight(first));
+                Some(tier.challenge(first, members, now, rng, |load, weight| {
+                    least_request::cost(load, weight) / limit
+                }))
+            }
+            Self::PeakEwma(turns, typical) => {
+                let first = turns.pick(tier, members, now, rng)?;
                 let typical = typical.get(tier, members, now, rng);
-                tier.cheaper(members, now, rng, |load, weight| {
-                    peak_ewma::cost(load, weight, typical, now)
-                })
+                let cost = |load: &Load, weight| Cost::of(load, weight, typical, now);
+                let holder = cost(tier.load(first, members), tier.weight(first));
+                Some(tier.challenge(first, members, now, rng, |load, weight| {
+                    cost(load, weight).against(holder)
+                }))
             }
             Self::RingHash(ring, bound) => {
                 let key = hash.unwrap_or_else(|| rng.next_u64());

@@ -1,17 +1,24 @@
-//! Peak EWMA: the expected cost of one more request.
+//! Peak EWMA: members take turns, and one loses its turn only if it is clearly worse than another.
 //!
-//! `cost = (max(estimate, silence) + common) * (in flight / weight + 1) / max(success, 0.05)^2`; the cheapest of the candidates
-//! wins. The estimate is latency, the factor behind it the queue the request would join, and the division the *success
-//! discount*: an endpoint that fails half of its requests costs four times as much, one that fails all of them four
-//! hundred times. Without it the endpoint that fails fastest looks best and swallows the traffic. A fixed penalty per
-//! failure does that too, but blinds the latency signal for a minute after each one.
+//! The cost of one more request is `(max(estimate, silence) + common) * (in flight / weight + 1) / max(success, 0.05)^2`. The
+//! estimate is latency, the factor behind it the queue the request would join, and the division the *success discount*: an
+//! endpoint that fails half of its requests costs four times as much, one that fails all of them four hundred times. Without it
+//! the endpoint that fails fastest looks best and swallows the traffic. A fixed penalty per failure does that too, but blinds the
+//! latency signal for a minute after each one.
 //!
-//! *Common* is the same for all endpoints: the time that responses take after their head, and a multiple of a typical time
+//! A challenger takes the request only if it costs less than half, and response times that are within a factor of two count as
+//! equal. Smaller differences are mostly chance. Following them gives one endpoint most of the requests for seconds at a time,
+//! which trips its rate limit while the cluster has room.
+//!
+//! No endpoint counts as faster or less busy than is typical. One that is far faster than most others may be doing less than they
+//! do, such as serving a placeholder page, so a slow minority is avoided but a fast minority is not preferred.
+//!
+//! *Common* is the same for all endpoints: a few milliseconds that nobody notices, the time that responses take after their head, and a multiple of a typical time
 //! that is long. Such times depend on the request and not on its endpoint, so the longer they are, the more the requests in
 //! flight decide alone.
 //!
-//! Weights are relative to the mean, so equal ones drop out of the formula. Unequal ones act in the draw of the first
-//! candidate and where load is: an endpoint of weight 3 may hold three times the requests before it looks as busy.
+//! Weights are relative to the mean, so equal ones drop out of the formula. Unequal ones act in the number of
+//! turns and where load is: an endpoint of weight 3 may hold three times the requests before it looks as busy.
 //! Dividing the whole cost by the weight instead would starve the light ones of an idle cluster.
 //!
 //! An estimate without fresh samples decays to half of what is typical in the cluster, and an unknown endpoint is taken
@@ -27,16 +34,41 @@ use std::{
 use super::{Load, Members, tier::Tier};
 use crate::{moment::Moment, rng::Prng};
 
-/// The cost of one more request on an endpoint, in seconds.
-#[must_use]
-pub(super) fn cost(load: &Load, weight: f32, (typical, common): (f32, f32), now: Moment) -> f32 {
-    // An endpoint that has been silent for longer takes at least as long.
-    let estimate = load
-        .estimate(now, typical / 2.0)
-        .unwrap_or(typical)
-        .max(load.silence(now));
-    let success = load.success(now).max(SUCCESS_FLOOR);
-    (estimate + common) * (load.in_flight() as f32 / weight + 1.0) / (success * success)
+/// The parts of the cost of one more request on an endpoint.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Cost {
+    seconds: f32,
+    factor: f32,
+    /// Factor by which a challenger must be cheaper.
+    margin: f32,
+}
+
+impl Cost {
+    pub(super) fn of(
+        load: &Load,
+        weight: f32,
+        (typical, common, in_flight): (f32, f32, f32),
+        now: Moment,
+    ) -> Self {
+        // An endpoint that has been silent for longer takes at least as long.
+        let estimate = load
+            .estimate(now, typical / 2.0)
+            .unwrap_or(typical)
+            .max(load.silence(now));
+        let success = load.success(now).max(SUCCESS_FLOOR);
+        Self {
+            seconds: estimate.max(typical) + common + UNNOTICED,
+            factor: (in_flight.max(load.in_flight() as f32 / weight) + 1.0) / (success * success),
+            margin: if common >= VERY_LONG { BUSIER } else { CLEARLY },
+        }
+    }
+
+    /// Below 1 if this endpoint should take a request from the one whose turn it is.
+    pub(super) fn against(self, holder: Self) -> f32 {
+        let time = self.seconds / holder.seconds;
+        let is_similar = (1.0 / CLEARLY..=CLEARLY).contains(&time);
+        holder.margin * self.factor / holder.factor * if is_similar { 1.0 } else { time }
+    }
 }
 
 /// Median response time of a cluster in seconds, updated by the picks themselves.
@@ -46,6 +78,8 @@ pub(super) struct Typical {
     value: AtomicU32,
     /// The part of the cost that all members have in common, likewise.
     common: AtomicU32,
+    /// The median of the requests in flight for a member's weight, likewise.
+    in_flight: AtomicU32,
     /// Time at which the next pick updates the value, in nanoseconds.
     due: AtomicU64,
 }
@@ -60,12 +94,19 @@ impl Typical {
         Self {
             value: AtomicU32::new(UNKNOWN.to_bits()),
             common: AtomicU32::new(0),
+            in_flight: AtomicU32::new(0),
             due: AtomicU64::new(0),
         }
     }
 
-    /// Present value and the common part, updated first if it is due.
-    pub(super) fn get(&self, tier: &Tier, members: &impl Members, now: Moment, rng: &mut Prng) -> (f32, f32) {
+    /// Present value, the common part and the requests in flight, updated first if that is due.
+    pub(super) fn get(
+        &self,
+        tier: &Tier,
+        members: &impl Members,
+        now: Moment,
+        rng: &mut Prng,
+    ) -> (f32, f32, f32) {
         // Ordering: Relaxed; both are lone values, and one refresh more or less changes nothing. The exchange lets one
         // worker do the work.
         let due = self.due.load(Ordering::Relaxed);
@@ -75,40 +116,63 @@ impl Typical {
                 .due
                 .compare_exchange(due, next, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok()
-                && let Some((median, rest)) = median(tier, members, self.rest(), now, rng)
+                && let Some((median, rest, in_flight)) = median(tier, members, self.rest(), now, rng)
             {
                 self.value.store(median.to_bits(), Ordering::Relaxed);
                 let common = LONG_WEIGHT.mul_add((median - LONG).max(0.0), rest);
                 self.common.store(common.to_bits(), Ordering::Relaxed);
+                self.in_flight.store(in_flight.to_bits(), Ordering::Relaxed);
             }
         }
         let read = |value: &AtomicU32| f32::from_bits(value.load(Ordering::Relaxed));
-        (read(&self.value), read(&self.common))
+        (read(&self.value), read(&self.common), read(&self.in_flight))
     }
 }
 
-/// Median of the estimates of (a sample of) the members, and their mean [`Load::rest`]; `None` if none has an estimate.
+/// Median of the estimates of (a sample of) the eligible members, their mean [`Load::rest`], and the median of their requests in
+/// flight; `None` if none has an estimate.
 ///
 /// The estimates count as they are *now*: with their original values, a majority that never gets requests would hold the
 /// median up and with it the level towards which it decays itself, and would never become attractive again.
-fn median(tier: &Tier, members: &impl Members, rest: f32, now: Moment, rng: &mut Prng) -> Option<(f32, f32)> {
-    let mut seen = [0.0f32; SAMPLE];
+fn median(
+    tier: &Tier,
+    members: &impl Members,
+    rest: f32,
+    now: Moment,
+    rng: &mut Prng,
+) -> Option<(f32, f32, f32)> {
+    let (mut seen, mut in_flight) = ([0.0f32; SAMPLE], [0.0f32; SAMPLE]);
     let (mut len, mut rests) = (0, 0.0);
     let start = rng.below(tier.len() as u32) as usize;
     for step in 0..tier.len().min(SAMPLE) {
-        let member = tier.member((start + step) % tier.len());
-        if let Some(estimate) = members.load(member).estimate(now, rest) {
+        let slot = (start + step) % tier.len();
+        let member = tier.member(slot);
+        if members.in_service(member)
+            && let Some(estimate) = members.load(member).estimate(now, rest)
+        {
             seen[len] = estimate;
+            in_flight[len] = members.load(member).in_flight() as f32 / tier.weight(slot);
             len += 1;
             rests += members.load(member).rest();
         }
     }
-    let seen = &mut seen[..len];
-    seen.sort_unstable_by(f32::total_cmp);
+    let middle = len.checked_sub(1)? / 2;
     // The lower one of two in the middle: an unknown endpoint beside two known ones would otherwise always look worse than
     // one of them.
-    Some((*seen.get(len.saturating_sub(1) / 2)?, rests / len as f32))
+    let median = |values: &mut [f32]| *values[..len].select_nth_unstable_by(middle, f32::total_cmp).1;
+    Some((median(&mut seen), rests / len as f32, median(&mut in_flight)))
 }
+
+/// Factor beyond which one endpoint is clearly slower, or clearly more expensive, than another.
+const CLEARLY: f32 = 2.0;
+
+/// The smaller margin that applies where the common part is this many seconds. A request that waits for a worker behind responses
+/// as long as those of a language model loses seconds, so one request more or less matters.
+const BUSIER: f32 = 1.25;
+const VERY_LONG: f32 = 1.0;
+
+/// Time in seconds that is added to every response time, so that 1 ms and 5 ms are similar.
+const UNNOTICED: f32 = 0.004;
 
 /// Assumed response time in seconds while no endpoint of the cluster has responded.
 const UNKNOWN: f32 = 0.03;

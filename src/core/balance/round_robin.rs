@@ -11,13 +11,17 @@
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use super::{MemberSpec, Members, tier::Tier};
-use crate::{moment::Moment, rng::Prng};
+use crate::{
+    moment::Moment,
+    rng::{Prng, scramble},
+};
 
 #[derive(Debug)]
 pub(super) struct RoundRobin {
     /// The slots of one round; `None` when the round is 0, 1, 2 and so on.
     round: Option<Box<[u32]>>,
     next: AtomicUsize,
+    is_shuffled: bool,
 }
 
 impl RoundRobin {
@@ -33,6 +37,17 @@ impl RoundRobin {
         Self {
             round,
             next: AtomicUsize::new(start),
+            is_shuffled: false,
+        }
+    }
+
+    /// The same turns, but each round begins at a random one. In a fixed order, a client that repeats a sequence of requests
+    /// can send all of its heavy ones to the same member.
+    pub(super) fn shuffled(tier: &Tier, specs: &[MemberSpec<'_>], seed: u64) -> Self {
+        Self {
+            next: AtomicUsize::new(scramble(seed) as u32 as usize),
+            is_shuffled: true,
+            ..Self::new(tier, specs, seed)
         }
     }
 
@@ -63,10 +78,14 @@ impl RoundRobin {
     fn turn(&self, len: usize) -> usize {
         // Ordering: Relaxed; the cursor only hands out numbers.
         let turn = self.next.fetch_add(1, Ordering::Relaxed);
-        match &self.round {
-            None => turn % len,
-            Some(round) => round[turn % round.len()] as usize,
-        }
+        let len = self.round.as_ref().map_or(len, |round| round.len());
+        let shift = if self.is_shuffled {
+            scramble((turn / len) as u64) as u32 as usize
+        } else {
+            0
+        };
+        let place = turn.wrapping_add(shift) % len;
+        self.round.as_ref().map_or(place, |round| round[place] as usize)
     }
 }
 

@@ -188,6 +188,68 @@ fn peak_ewma_turns_away_from_the_slow_one() {
 }
 
 #[test]
+fn peak_ewma_gives_similar_members_equal_shares() {
+    let within_a_factor: Behaviour = |member, _| {
+        (
+            Duration::from_millis([15, 20, 28][member]),
+            AttemptOutcome::Success,
+        )
+    };
+    let within_milliseconds: Behaviour =
+        |member, _| (Duration::from_millis([1, 5, 3][member]), AttemptOutcome::Success);
+    for behaviour in [within_a_factor, within_milliseconds] {
+        for weights in [&[1, 1][..], &[1, 1, 1], &[3, 1, 2]] {
+            for rate in [10.0, 300.0] {
+                assert_shares(
+                    &simulate(BalancePolicy::PeakEwma, weights, rate, 6.0, behaviour),
+                    weights,
+                    0.12,
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn peak_ewma_avoids_a_slow_minority_but_does_not_prefer_a_fast_one() {
+    let one_slow: Behaviour = |member, _| {
+        (
+            Duration::from_millis(if member == 0 { 200 } else { 20 }),
+            AttemptOutcome::Success,
+        )
+    };
+    let one_fast: Behaviour = |member, _| {
+        (
+            Duration::from_millis(if member == 0 { 1 } else { 50 }),
+            AttemptOutcome::Success,
+        )
+    };
+    for weights in [&[1, 1][..], &[1, 1, 1]] {
+        let shares = simulate(BalancePolicy::PeakEwma, weights, 20.0, 120.0, one_slow);
+        assert!(shares[0] < 0.06, "{shares:.3?}");
+    }
+    assert_shares(
+        &simulate(BalancePolicy::PeakEwma, &[1; 3], 20.0, 120.0, one_fast),
+        &[1; 3],
+        0.12,
+    );
+}
+
+#[test]
+fn peak_ewma_does_not_fall_into_step_with_a_client_that_repeats_a_sequence() {
+    let (fixture, balancer, mut rng) = (
+        Fixture::new(2),
+        balancer(BalancePolicy::PeakEwma, &[1, 1]),
+        Prng::new(1),
+    );
+    let picks: Vec<_> = (0..2_000)
+        .map(|_| balancer.pick(&fixture, None, Moment::ZERO, &mut rng))
+        .collect();
+    let every_other = picks.iter().step_by(2).filter(|pick| **pick == Some(0)).count();
+    assert!((400..600).contains(&every_other), "{every_other}");
+}
+
+#[test]
 fn failing_fast_swallows_least_request_but_not_peak_ewma() {
     let black_hole = |member: usize, _: &mut Prng| match member {
         0 => (Duration::from_millis(1), AttemptOutcome::Failure(Origin::Remote)),
@@ -243,7 +305,7 @@ fn a_member_that_hangs_is_picked_no_more_once_it_has_been_silent_for_longer_than
             .filter(|_| balancer.pick(&fixture, None, now, &mut rng) == Some(0))
             .count()
     };
-    assert_eq!(picks(at(1000)), 100, "the least busy one");
+    assert!((30..37).contains(&picks(at(1000))), "it has its turns");
     for load in &fixture.loads[1..] {
         load.heard(at(1100));
     }
@@ -251,14 +313,16 @@ fn a_member_that_hangs_is_picked_no_more_once_it_has_been_silent_for_longer_than
 }
 
 #[test]
-fn a_member_that_asked_to_be_spared_is_spared_while_there_are_others() {
+fn a_member_that_keeps_asking_to_be_spared_is_spared_while_there_are_others() {
     for len in [2, 3, 12] {
         let weights = vec![1; len];
         let fixture = Fixture::new(len);
-        fixture.loads[0].begin(Moment::ZERO);
         let hint = AttemptOutcome::Pushback(Some(Duration::from_secs(5)));
-        fixture.loads[0].unheard();
-        fixture.loads[0].finish(Duration::from_millis(1), hint, Moment::ZERO);
+        for _ in 0..20 {
+            fixture.loads[0].begin(Moment::ZERO);
+            fixture.loads[0].unheard();
+            fixture.loads[0].finish(Duration::from_millis(1), hint, Moment::ZERO);
+        }
         assert_eq!(
             idle_shares(BalancePolicy::PeakEwma, &weights, &fixture, 1000)[0],
             0.0

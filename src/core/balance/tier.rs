@@ -98,6 +98,12 @@ impl Tier {
         })
     }
 
+    /// A random slot by weight, or none if no slot is eligible.
+    pub(super) fn random(&self, members: &impl Members, now: Moment, rng: &mut Prng) -> Option<usize> {
+        self.draw_taking(members, now, rng)
+            .or_else(|| self.any(members, rng))
+    }
+
     /// An eligible slot by weight, found by checking all of them.
     pub(super) fn any(&self, members: &impl Members, rng: &mut Prng) -> Option<usize> {
         let mut total = 0.0;
@@ -116,30 +122,25 @@ impl Tier {
         chosen
     }
 
-    /// The cheaper of two random slots, or the cheapest of three equal ones.
+    /// The slot `first`, unless a random challenger takes the request from it. Of three equal slots, both others challenge it.
     ///
-    /// The first candidate is drawn by weight. A challenger must cost less; if weights differ, less than half, because
-    /// smaller differences (one request in flight, a few milliseconds) are mostly chance, and following them would share
-    /// a quiet cluster by chance instead of by weight. As a floor, the first one also keeps a request that it needs as a
-    /// sample ([`Load::needs_sample`]). Errors are quick, so a challenger that has more of them never wins.
-    pub(super) fn cheaper(
+    /// `against` gives the cost of a challenger relative to the first, and one below 1 wins. As a floor, the first one keeps a
+    /// request that it needs as a sample ([`Load::needs_sample`]). Errors are quick, so a challenger that has more of them never wins.
+    pub(super) fn challenge(
         &self,
+        first: usize,
         members: &impl Members,
         now: Moment,
         rng: &mut Prng,
-        cost: impl Fn(&Load, f32) -> f32,
-    ) -> Option<usize> {
-        let cost_of = |slot: usize| cost(self.load(slot, members), self.weight(slot));
-
-        let first = self
-            .draw_taking(members, now, rng)
-            .or_else(|| self.any(members, rng))?;
+        against: impl Fn(&Load, f32) -> f32,
+    ) -> usize {
         let holder = self.load(first, members);
         let mut best = first;
-        let mut limit = cost_of(first) * if self.is_uniform() { 1.0 } else { 0.5 };
+        let mut limit = 1.0;
         let challenge = |slot: usize| {
-            let cost = cost_of(slot);
-            if cost < limit && !self.load(slot, members).has_more_errors_than(holder) {
+            let load = self.load(slot, members);
+            let cost = against(load, self.weight(slot));
+            if cost < limit && !load.has_more_errors_than(holder) {
                 (best, limit) = (slot, cost);
             }
         };
@@ -161,7 +162,7 @@ impl Tier {
         }
         let is_sample =
             best != first && holder.needs_sample(self.load(best, members), || members.may_test(), now);
-        Some(if is_sample { first } else { best })
+        if is_sample { first } else { best }
     }
 }
 
