@@ -168,8 +168,8 @@ fn report(args: &StatusArgs, overview: &Value) -> String {
         if index == 0 {
             out.push_str("\nActive protections\n");
         }
-        let [subject, does, off] = ["subject", "does", "off"].map(|key| text(&protection[key]));
-        _ = writeln!(out, "  {subject}: {does} To turn it off: `{off}`");
+        let [subject, does, without] = ["subject", "does", "without"].map(|key| text(&protection[key]));
+        _ = writeln!(out, "  {subject}: {}", format!("{does} {without}").trim_end());
     }
     for (name, listener) in members(&overview["listeners"]) {
         if let Some(reasons) = listener["reads"]["reasons"].as_array() {

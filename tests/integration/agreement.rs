@@ -244,6 +244,11 @@ async fn an_idle_service_is_down_if_its_check_gets_503_but_not_if_it_gets_404() 
     let found = problem(&proxy, "endpoints_out").await;
     assert_eq!(found["state"], "covered");
     acts(&proxy, "panic/app", "panic: off").await;
+    let overview = proxy.admin_get("/api/v1/overview").await.json();
+    assert_eq!(
+        overview["protections"]["panic/app"]["without"],
+        "With `panic: off`, these requests would be refused with 503."
+    );
 }
 
 #[tokio::test]
@@ -311,6 +316,26 @@ async fn protections_are_listed_with_their_keys_while_they_act() {
             "GET /hang HTTP/1.1",
             "queue/route-1",
             "limits.max_in_flight: off"
+        ),
+        trial(
+            with(
+                "",
+                &limit.replace("max_in_flight", "max_in_flight_per_endpoint"),
+                &[good.address()]
+            ),
+            "GET /hang HTTP/1.1",
+            "queue/route-1",
+            "limits.max_in_flight_per_endpoint: off"
+        ),
+        trial(
+            with(
+                "    max_in_flight: 1\n",
+                "    limits: { max_in_flight: 100 }\n",
+                &[good.address()]
+            ),
+            "GET /hang HTTP/1.1",
+            "queue/route-1",
+            "max_in_flight: off"
         ),
         trial(
             with("", &budget, &[good.address(), bad.address()]),

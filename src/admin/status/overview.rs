@@ -13,6 +13,7 @@ use bellwether_core::status::{Impact, OpenProblem, headline_beside};
 use serde_json::{Map, Value, json};
 
 use super::board::BoardState;
+use super::protections::Acting;
 use super::shares::Shares;
 use crate::context::AdminContext;
 use crate::leaders::{self, GroupView};
@@ -224,12 +225,14 @@ impl OverviewBuilder<'_> {
     }
 
     fn protections(&self, routes: &[&Route], clusters: &[&Cluster]) -> Value {
-        let acting = super::protections::gather(self.context, routes, clusters);
-        map(acting.into_iter().take(LISTED).map(|(subject, protection)| {
-let kind = protection.name();
-let shown = json!({ "kind": kind, "subject": subject, "does": protection.does(), "off": protection.off() });
-(format!("{kind}/{subject}"), shown)
-}))
+        let acting = super::protections::gather(self.context, self.snapshot, routes, clusters);
+        map(acting.into_iter().take(LISTED).map(|acting| {
+            let Acting { subject, protection, off } = acting;
+            let kind = protection.name();
+            let without = if off.is_empty() { String::new() } else { protection.without(&off) };
+            let shown = json!({ "kind": kind, "subject": subject, "does": protection.does(), "off": off, "without": without });
+            (format!("{kind}/{subject}"), shown)
+        }))
     }
 
     fn route(&self, route: &Route) -> Value {

@@ -1,5 +1,6 @@
 //! The protections that act at present, by their subjects.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bellwether_core::arbiter::OpinionSource;
@@ -11,19 +12,38 @@ use bellwether_core::{Moment, Reason};
 
 use crate::context::AdminContext;
 use bellwether_cluster::{Cluster, Endpoint};
-use bellwether_snapshot::{ActiveBreaker, Route};
+use bellwether_snapshot::{ActiveBreaker, Route, Snapshot};
 
 /// Percentage of attempts in other zones that is worth a line. A few always go there, as samples or retries.
 const SPILL: u64 = 5;
 
+/// A protection that acts for a route, a cluster or the process.
+pub(super) struct Acting {
+    pub(super) subject: Arc<str>,
+    pub(super) protection: Protection,
+    /// The setting that turns it off; empty if there is none.
+    pub(super) off: String,
+}
+
+impl Acting {
+    fn new(subject: &Arc<str>, protection: Protection) -> Self {
+        Self {
+            subject: Arc::clone(subject),
+            protection,
+            off: protection.off().to_owned(),
+        }
+    }
+}
+
 pub(super) fn gather(
     context: &AdminContext,
+    snapshot: &Snapshot,
     routes: &[&Route],
     clusters: &[&Cluster],
-) -> Vec<(Arc<str>, Protection)> {
+) -> Vec<Acting> {
     let now = context.clock.now();
     let mut all: Vec<_> = of_process(context)
-        .map(|found| ("process".into(), found))
+        .map(|found| Acting::new(&"process".into(), found))
         .collect();
     let of_routes = routes.iter().flat_map(|route| route.breakers.iter());
     let endpoints = clusters.iter().flat_map(|cluster| &cluster.endpoints);
@@ -31,13 +51,13 @@ pub(super) fn gather(
     all.extend(
         breakers
             .filter(|active| holds_back(active))
-            .map(|active| (Arc::clone(&active.name), Protection::Breaker)),
+            .map(|active| Acting::new(&active.name, Protection::Breaker)),
     );
     for route in routes {
-        all.extend(of_route(route).map(|found| (Arc::clone(&route.name), found)));
+        all.extend(of_route(route, snapshot));
     }
     for cluster in clusters {
-        all.extend(of_cluster(cluster, now).map(|found| (Arc::clone(&cluster.name), found)));
+        all.extend(of_cluster(cluster, now).map(|found| Acting::new(&cluster.name, found)));
     }
     all
 }
@@ -63,17 +83,49 @@ matches!(notice, Notice::Overload { level, is_enforced: true, .. } if *level > O
     .flatten()
 }
 
-fn of_route(route: &Route) -> impl Iterator<Item = Protection> {
+fn of_route(route: &Route, snapshot: &Snapshot) -> impl Iterator<Item = Acting> {
     let recent = &route.metrics.recent;
     let failures = recent.failures();
-    let refusals = [Reason::Overflow, Reason::QueueFull, Reason::QueueTimeout];
-    let refused = refusals
-        .iter()
-        .filter_map(|reason| failures.get(reason.name()))
-        .sum();
+    let count = |reason: Reason| failures.get(reason.name()).copied().unwrap_or(0);
+    let (at_once, from_queue) = (
+        count(Reason::Overflow),
+        count(Reason::QueueFull) + count(Reason::QueueTimeout),
+    );
+    let budget = positive(recent.retries_over_budget())
+        .map(|count| Acting::new(&route.name, Protection::RetryBudget(count)));
+    let queue = positive(at_once + from_queue).map(|refused| {
+        // A route's own limit has no queue, and that of a cluster refuses at once only if it has none either.
+        let is_own = route.max_in_flight.is_some() && at_once > 0;
+        let clusters = route
+            .action
+            .clusters()
+            .iter()
+            .filter_map(|id| snapshot.cluster(*id));
+        let refusing =
+            clusters.filter(|cluster| !is_own || from_queue > 0 || cluster.settings.max_queue == 0);
+        let mut settings: BTreeSet<_> = refusing.flat_map(|cluster| limits_off(cluster)).collect();
+        settings.extend(is_own.then_some("max_in_flight: off"));
+        Acting {
+            off: Vec::from_iter(settings).join(", "),
+            ..Acting::new(&route.name, Protection::Queue(refused))
+        }
+    });
+    budget.into_iter().chain(queue)
+}
+
+/// The settings that turn off the concurrency limits which a cluster has.
+fn limits_off(cluster: &Cluster) -> impl Iterator<Item = &'static str> {
+    let settings = &cluster.settings;
+    let is_adaptive = settings.adaptive.is_some_and(|limit| limit.mode.enforces());
     [
-        positive(recent.retries_over_budget()).map(Protection::RetryBudget),
-        positive(refused).map(Protection::Queue),
+        settings.max_in_flight.map(|_| "limits.max_in_flight: off"),
+        settings
+            .max_in_flight_per_endpoint
+            .map(|_| "limits.max_in_flight_per_endpoint: off"),
+        settings
+            .max_connections
+            .map(|_| "connection_pool.max_connections_per_endpoint: off"),
+        is_adaptive.then_some("adaptive_concurrency: off"),
     ]
     .into_iter()
     .flatten()

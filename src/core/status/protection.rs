@@ -1,4 +1,4 @@
-//! Protections that act on their own, each with its effect and the setting that turns it off.
+//! Protections that act on their own, each with its effect, the setting that turns it off, and what would happen then.
 //!
 //! They are shown beside the problems, not among them: a slow start after a deployment is nothing to repair.
 
@@ -67,6 +67,31 @@ impl Protection {
             Self::SelfHealth => "runtime.self_health: off",
             Self::ServiceOverload => "overload_protection: off",
         }
+    }
+
+    /// What would happen with the setting `off`, in a sentence. A setting is never shown without this, because a protection that
+    /// acts may be all that keeps the service up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn without(self, off: &str) -> String {
+        let effect = match self {
+            Self::Breaker => "these requests would go to the failing service",
+            Self::Ejection(_) => {
+                "ejected endpoints would get requests again, although they may still fail them"
+            }
+            Self::Panic => "these requests would be refused with 503",
+            Self::SlowStart(_) => "new and recovered endpoints would get their full share at once",
+            Self::RetryBudget(_) => "these retries would add to the load of the failing service",
+            Self::RestartWait(_) => "these requests would fail at once",
+            Self::Queue(_) => "the service would get these requests too, which may overload it",
+            Self::ZoneSpill(_) => "requests would be spread evenly over all zones",
+            Self::Overload => "the proxy could run out of memory or file descriptors, and fail all requests",
+            Self::SelfHealth => "the proxy could eject healthy endpoints for its own slowness",
+            Self::ServiceOverload => {
+                "the service would get all requests, which may make all of its responses too late"
+            }
+        };
+        format!("With `{off}`, {effect}.")
     }
 
     /// Its effect, in a sentence.
