@@ -18,6 +18,8 @@ const SLOTS: usize = 128;
 const SAMPLE_AFTER: Duration = Duration::from_millis(5);
 /// Time for which a request that was moved in vain is remembered. It costs one request in each real hang.
 const DISTRUST: Duration = Duration::from_secs(3600);
+/// Number of samples in a row for known pages after which an unknown page stands out.
+const FEW_NEW_PAGES: u32 = 32;
 /// Low bits of a slot, and their largest value: the number of quick responses that must make up for a slow one.
 const DOUBT: u32 = 0xf;
 /// Next bits: the time of the slowest of these responses in [`STEP`]s, where all bits stand for any longer one.
@@ -58,6 +60,8 @@ pub struct QuickPages {
     next_sample: AtomicU64,
     /// End of the time in which no page is trusted to be always quick, in nanoseconds.
     distrusted_until: AtomicU64,
+    /// Number of samples since the last one for a page that was not known.
+    known_in_a_row: AtomicU32,
     /// Allocated with the first response.
     slots: OnceLock<Box<[AtomicU32; SLOTS]>>,
 }
@@ -77,7 +81,11 @@ impl QuickPages {
             .store(now.plus(SAMPLE_AFTER).as_nanos(), Ordering::Relaxed);
         let slot = self.slot(page);
         let before = slot.load(Ordering::Relaxed);
-        let known = if before & PAGE == page & PAGE && before & DOUBT != 0 {
+        let is_known = before & PAGE == page & PAGE;
+        let in_a_row = self.known_in_a_row.load(Ordering::Relaxed).saturating_add(1);
+        self.known_in_a_row
+            .store(if is_known { in_a_row } else { 0 }, Ordering::Relaxed);
+        let known = if is_known && before & DOUBT != 0 {
             before & !PAGE
         } else {
             0
@@ -120,10 +128,12 @@ impl QuickPages {
         self.slowest(page).is_some_and(|slowest| waited / 2 >= slowest)
     }
 
-    /// True if the very same request has been served before, with no ID or query that could make it behave differently.
+    /// True if the cluster has been serving this operation. Where new operations keep coming, as with names in paths, one that it
+    /// does not know is routine too.
     #[must_use]
     pub fn is_routine(&self, page: Page) -> bool {
-        page.is_plain() && self.slowest(page).is_some_and(|slowest| slowest < Duration::MAX)
+        self.slowest(page).is_some_and(|slowest| slowest < Duration::MAX)
+            || self.known_in_a_row.load(Ordering::Relaxed) < FEW_NEW_PAGES
     }
 
     /// True if the page is known, and `waited` is no unusual time for it.
@@ -156,6 +166,25 @@ mod tests {
     fn an_id_or_a_query_can_make_a_request_heavier_than_its_page() {
         assert!(is_plain("/", None) && is_plain("/v2/items", None));
         assert!(!is_plain("/items/17", None) && !is_plain("/report", Some("n=big")));
+    }
+
+    #[test]
+    fn only_an_unknown_page_among_known_ones_is_not_routine() {
+        let is_routine = |served: fn(u32) -> String, path| {
+            let pages = QuickPages::default();
+            for number in 0..100 {
+                pages.record(
+                    || Page::of("GET", &served(number), None),
+                    Duration::ZERO,
+                    Moment::ZERO.plus(SAMPLE_AFTER * number),
+                );
+            }
+            pages.is_routine(Page::of("GET", path, None))
+        };
+        let items = |number| format!("/items/{number}");
+        let users = |number| format!("/users/name{number}x");
+        assert!(is_routine(items, "/items/4711") && !is_routine(items, "/crash"));
+        assert!(is_routine(users, "/users/alice"));
     }
 
     #[test]

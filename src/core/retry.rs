@@ -17,8 +17,10 @@
 use std::time::Duration;
 
 use crate::backoff::exponential;
+use crate::balance::Load;
 use crate::blame::{Ending, Repeat, blame};
 use crate::budget::{Denied, Spent};
+use crate::last_response::LastResponse;
 use crate::moment::Moment;
 use crate::pick::{AttemptNeeds, NoPick, Preference, Probing};
 use crate::reason::Reason;
@@ -592,6 +594,22 @@ impl<'p> RetryState<'p> {
     #[must_use]
     pub fn retries_suspects(&self) -> bool {
         self.is_repeatable && self.policy.is_some_and(|policy| policy.on.suspect)
+    }
+
+    /// True if a request whose connection has just broken must stay away from the last of the `others` endpoints that it could
+    /// go to, should its own turn out to be gone. A restart looks just like a crash, so only a request that was alone at its
+    /// endpoint, and that is unlike what the cluster has been serving, is suspected.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn may_spread_crash(
+        &self,
+        (last_response, load): (&LastResponse, &Load),
+        is_routine: bool,
+        others: usize,
+        now: Moment,
+    ) -> bool {
+        let was_alone = last_response.is_first_break(now) && load.waiting() == 0;
+        was_alone && !is_routine && others == 1 && self.retries_suspects()
     }
 
     /// True if the gRPC status of a response determines whether it is retried, so that it is worth waiting for.

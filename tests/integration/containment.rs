@@ -1,6 +1,6 @@
 //! Rules that keep one request, or one reload, from harming a whole service.
 
-use std::io::Read as _;
+use std::io::{Read as _, Write as _};
 use std::time::Duration;
 
 use crate::support::client::{Client, get};
@@ -8,13 +8,17 @@ use crate::support::eventually;
 use crate::support::proxy::{proxy, with};
 use crate::support::upstream::Upstream;
 
+/// Requests that show which operations a cluster serves.
+const SERVED: usize = 40;
+
 #[tokio::test]
-async fn a_lone_request_that_has_crashed_its_endpoint_spares_the_last_one() {
-    for (route, crashes, others, status) in [
-        ("", true, 1, 502),
-        ("", true, 2, 200),
-        ("", false, 1, 200),
-        ("    retry: { retry_on: [reset] }\n", true, 1, 200),
+async fn only_a_lone_and_unknown_request_is_kept_from_the_last_endpoint_after_a_crash() {
+    for (route, target, crashes, others, status) in [
+        ("", "/unknown", true, 1, 502),
+        ("", "/items/666", true, 1, 200),
+        ("", "/unknown", true, 2, 200),
+        ("", "/unknown", false, 1, 200),
+        ("    retry: { retry_on: [reset] }\n", "/unknown", true, 1, 200),
     ] {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let backups: Vec<_> = (0..others).map(|_| Upstream::named("backup")).collect();
@@ -30,13 +34,24 @@ async fn a_lone_request_that_has_crashed_its_endpoint_spares_the_last_one() {
         .await;
         let server = std::thread::spawn(move || {
             let (mut connection, _) = socket.accept().unwrap();
+            for _ in 0..SERVED {
+                assert!(connection.read(&mut [0; 4096]).unwrap() > 0);
+                connection
+                    .write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+                    .unwrap();
+            }
             assert!(connection.read(&mut [0; 4096]).unwrap() > 0);
             (!crashes).then_some(socket)
         });
+        for number in 0..SERVED {
+            assert_eq!(get(proxy.web(), &format!("/items/{number}")).await.status, 200);
+            // The proxy samples its responses.
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
         assert_eq!(
-            get(proxy.web(), "/items/666").await.status,
+            get(proxy.web(), target).await.status,
             status,
-            "{route} {crashes} {others}"
+            "{route} {target} {crashes} {others}"
         );
         assert_eq!(
             backups.iter().map(Upstream::requests).sum::<usize>(),

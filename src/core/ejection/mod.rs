@@ -163,6 +163,8 @@ struct EjectionHistory {
     trials: (u32, Moment),
     /// True if the endpoint was ejected for [`EjectionCause::Silence`].
     is_for_silence: bool,
+    /// True if it is out for [`EjectionCause::Connections`], and has failed in no other way since.
+    is_for_connections: bool,
     /// Start of the first request that got no response before the last ejection for silence.
     silent_since: Moment,
     /// Time after which the client of a test has left, and when.
@@ -413,6 +415,14 @@ impl Ejection {
     #[must_use]
     pub fn was_for_silence(&self) -> bool {
         self.lock().is_for_silence
+    }
+
+    /// True if the head of a response shows that the endpoint has recovered, because it has only refused connections. Waiting
+    /// for the end of a stream would keep a restarted server out for seconds.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn is_ended_by_head(&self) -> bool {
+        self.lock().is_for_connections
     }
 
     /// True if the endpoint is out and known to hang.
@@ -695,6 +705,7 @@ impl Ejection {
             EjectionCause::Connections if settings.is_exact() => EjectionCause::Answers,
             cause => cause,
         };
+        history.is_for_connections = cause == EjectionCause::Connections;
         let (delay, flags) = match (cause, mode) {
             (EjectionCause::Connections, Mode::Enforce) => {
                 (settings.max.max(settings.base), OUT | TEST_CONNECT)

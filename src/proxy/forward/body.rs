@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bellwether_core::hang::WaitingAttempt;
 use bellwether_core::retry::RetryVeto;
 use bellwether_core::turn::{TimeLimit, Upload};
 use bellwether_core::{Moment, Phase, Reason};
@@ -431,7 +432,8 @@ impl Body {
         if streaming.attempt.is_probe() {
             let wheel = &cx.worker.tools.wheel;
             let timer = wheel.timer();
-            timer.set(wheel.now().plus(VERDICT));
+            let is_proof = streaming.attempt.ejection().is_ended_by_head();
+            timer.set(wheel.now().plus(if is_proof { Duration::ZERO } else { VERDICT }));
             streaming.verdict = Some(timer);
         }
         Self {

@@ -1,7 +1,7 @@
 //! Keeps a request that may have crashed its endpoint away from the last one.
 //!
-//! The requests that are in flight at a crash cannot be told apart, so they are normally all retried. One that was alone is the prime
-//! suspect, and losing it costs far less than losing the whole service.
+//! An ordinary restart looks just like a crash, so the requests that were in flight are normally all retried.
+//! [`RetryState::may_spread_crash`](bellwether_core::retry::RetryState::may_spread_crash) decides about the one exception.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::request::cx::RequestCx;
 const DYING: Duration = Duration::from_millis(25);
 
 impl Forwarding<'_> {
-    /// True if the connection has broken while this request was alone at its endpoint, and a retry would go to the last one.
+    /// True if the connection has broken under a request that may have crashed its endpoint.
     pub(super) fn may_spread_crash(&self, cx: &RequestCx, index: usize, failed: &FailedAttempt) -> bool {
         let (cluster, now) = (self.cluster, cx.worker.tools.wheel.recent());
         let state = &cluster.endpoints[index].state;
@@ -25,11 +25,12 @@ impl Forwarding<'_> {
         });
         failed.exposure == Exposure::Maybe
             && matches!(failed.trigger, Some(RetryTrigger::Reset | RetryTrigger::Stale))
-            && state.last_response.is_first_break(now)
-            && state.load.waiting() == 0
-            && self.retries.retries_suspects()
-            && others.take(2).count() == 1
-            && !cluster.state.pages.is_routine(cx.page())
+            && self.retries.may_spread_crash(
+                (&state.last_response, &state.load),
+                cluster.state.pages.is_routine(cx.page()),
+                others.take(2).count(),
+                now,
+            )
     }
 
     /// A crash looks like an idle connection that the server has just closed, so only a new connection can tell the two apart.
