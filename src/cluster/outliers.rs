@@ -294,8 +294,8 @@ impl Cluster {
             outcome => outcome,
         };
         let mut terms = settings.ejection;
-        // A series of trials would rarely succeed where some rejections are normal.
-        if endpoint.rejections().is_some_and(|evidence| evidence.is_total()) {
+        // It was ejected for serving nothing, which one success disproves.
+        if endpoint.rejections().is_some() {
             terms.trials = terms.trials.min(1);
         }
         self.conclude(index, probe.judge(&terms, outcome, cause, now, rng), event_cx);

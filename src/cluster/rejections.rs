@@ -1,10 +1,10 @@
-//! Ejection and return of an endpoint that [rejects](bellwether_core::outlier::Rejection) requests which the others serve.
+//! Connects a cluster to the rule for [rejections](bellwether_core::outlier::Rejection): which endpoints are compared, and when.
 
 use bellwether_core::outlier::{
-    EjectionDecision, Rejection, RejectionEvidence, RequestPattern, ResponseSample,
+    Disagreement, EjectionDecision, Rejection, RejectionEvidence, RequestPattern, ResponseSample,
 };
 use bellwether_core::written::Key;
-use bellwether_core::{AttemptOutcome, Moment, Origin, Prng};
+use bellwether_core::{AttemptOutcome, Moment, Prng};
 
 use crate::outliers::EventContext;
 use crate::{Cluster, Endpoint};
@@ -13,11 +13,14 @@ use crate::{Cluster, Endpoint};
 const COMPARED: usize = 8;
 
 impl Endpoint {
-    fn responses(&self) -> Option<&ResponseSample> {
+    /// The sample of its responses; none without outlier detection.
+    #[doc(hidden)]
+    #[inline]
+    pub fn responses(&self) -> Option<&ResponseSample> {
         Some(self.stats.as_ref()?.responses())
     }
 
-    /// The rejections for which the endpoint is ejected, or for which only the cap has kept it in rotation.
+    /// The rejections for which the endpoint is ejected.
     pub fn rejections(&self) -> Option<RejectionEvidence> {
         self.responses()?.evidence()
     }
@@ -41,15 +44,16 @@ impl Cluster {
                 .any(|key| self.written().has(key))
     }
 
-    fn responses_beside(&self, index: usize) -> impl Iterator<Item = &ResponseSample> {
-        let priority = self.endpoints[index].priority;
-        (self.endpoints[index + 1..].iter().chain(&self.endpoints[..index]))
+    /// The weight of an endpoint, and the others that it is compared with, each with its weight.
+    fn beside(&self, index: usize) -> (u32, impl Iterator<Item = (&ResponseSample, u32)>) {
+        let Endpoint { weight, priority, .. } = self.endpoints[index];
+        let others = (self.endpoints[index + 1..].iter().chain(&self.endpoints[..index]))
             .filter(move |other| other.is_usable() && other.priority == priority)
-            .filter_map(Endpoint::responses)
-            .take(COMPARED)
+            .filter_map(|other| Some((other.responses()?, other.weight)));
+        (weight, others.take(COMPARED))
     }
 
-    /// Records a sampled response, and ejects its endpoint if that stands out.
+    /// Records a sampled response, and ejects its endpoint if that serves nothing while the others do.
     pub fn compare_response(
         &self,
         index: usize,
@@ -59,12 +63,25 @@ impl Cluster {
         rng: &mut Prng,
     ) {
         let EventContext { score, now, .. } = event_cx;
-        if let Some(settings) = &self.settings.outlier
-            && let Some(own) = self.endpoints[index].responses()
-            && let Some(evidence) = own.record(pattern, rejection, self.responses_beside(index), settings, now)
-            && let Some(verdict) = (self.state.outlier_detector).judge_rejections(settings, &self.members(), (self.place(index), &evidence), score, now, rng)
-            // Each new sample would report the same obstacle again.
-            && !matches!(verdict.ruling, EjectionDecision::Withheld(_))
+        let (Some(settings), Some(own)) = (&self.settings.outlier, self.endpoints[index].responses()) else {
+            return;
+        };
+        let Some(evidence) = own.record_weighted(pattern, rejection, self.beside(index), settings, now)
+        else {
+            return;
+        };
+        let suspect = (self.place(index), &evidence);
+        let verdict = (self.state.outlier_detector).judge_rejections(
+            settings,
+            &self.members(),
+            suspect,
+            score,
+            now,
+            rng,
+        );
+        // An obstacle would be reported again every second. `status` shows the disagreement instead.
+        if let Some(verdict) =
+            verdict.filter(|verdict| !matches!(verdict.ruling, EjectionDecision::Withheld(_)))
         {
             self.announce_as(index, &verdict, &format!("it {evidence}"), event_cx);
         }
@@ -74,24 +91,22 @@ impl Cluster {
     pub fn outcome_of_trial(
         &self,
         index: usize,
-        pattern: RequestPattern,
+        _pattern: RequestPattern,
         rejection: Option<Rejection>,
     ) -> AttemptOutcome {
-        // If the rejections have moved to the others with the traffic, the requests were their cause after all.
-        let still_holds =
-            |evidence: &RejectionEvidence| self.responses_beside(index).any(|other| other.serves(evidence));
-        let Some(evidence) = self.endpoints[index].rejections().filter(still_holds) else {
-            return AttemptOutcome::Success;
-        };
-        if rejection
-            .is_some_and(|rejection| (rejection == Rejection::NoContent) == evidence.is_about_streams())
-        {
-            AttemptOutcome::Failure(Origin::Remote)
-        } else if evidence.concerns(pattern) {
-            AttemptOutcome::Success
-        } else {
-            // It may have served this operation all along, and clients still ask for the one that it rejected.
-            AttemptOutcome::Ignored
+        match self.endpoints[index].responses() {
+            Some(own) => own.outcome_of_trial(rejection, self.beside(index)),
+            None => AttemptOutcome::Success,
         }
+    }
+
+    /// An operation to which the endpoints in rotation respond differently.
+    #[doc(hidden)]
+    pub fn disagreement(&self, now: Moment) -> Option<Disagreement> {
+        let usable = self.endpoints.iter().filter(|endpoint| endpoint.is_usable());
+        let samples: Vec<_> = usable
+            .filter_map(|endpoint| Some((&*endpoint.label, endpoint.responses()?)))
+            .collect();
+        Disagreement::find(&samples, now)
     }
 }

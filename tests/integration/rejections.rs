@@ -1,4 +1,4 @@
-//! An endpoint that rejects what the others serve is ejected, although none of its responses is a failure.
+//! An endpoint that serves nothing is ejected, although none of its responses is a failure. Any smaller difference is only reported.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -42,41 +42,87 @@ async fn lost(proxy: &Proxy, section: &str) -> usize {
     lost
 }
 
-#[tokio::test]
-async fn it_stays_ejected_until_it_serves_what_it_has_rejected() {
-    let is_broken = Arc::new(AtomicBool::new(true));
-    let shared = Arc::clone(&is_broken);
-    let bad = Upstream::each(move |mut peer| {
-        let is_broken = Arc::clone(&shared);
+/// A server that responds to each request with the status that `status` gives for its target and its key.
+fn responding(status: impl Fn(&str, Option<&str>) -> u16 + Clone + Send + Sync + 'static) -> Upstream {
+    Upstream::each(move |mut peer| {
+        let status = status.clone();
         async move {
             while let Some(request) = peer.request().await? {
-                let rejects = is_broken.load(SeqCst) && request.target.starts_with("/items");
-                peer.answer(&request, if rejects { 404 } else { 200 }, "", b"x")
-                    .await?;
+                let status = status(&request.target, request.fields.get("authorization"));
+                peer.answer(&request, status, "", b"x").await?;
             }
             Ok(())
         }
-    });
+    })
+}
+
+async fn ejections(proxy: &Proxy) -> f64 {
+    proxy
+        .metrics()
+        .await
+        .sum("bellwether_ejections_total", &[("detector", "unserved")])
+}
+
+#[tokio::test]
+async fn an_endpoint_that_serves_nothing_is_ejected_until_it_serves_anything() {
+    let is_broken = Arc::new(AtomicBool::new(true));
+    let shared = Arc::clone(&is_broken);
+    let bad = responding(move |_, _| if shared.load(SeqCst) { 404 } else { 200 });
     let (control, _good) = beside_two_good_ones("    failure_when: { status: [500] }\n", &bad).await;
-    assert_eq!(lost(&control, "items").await, 40);
     let (proxy, _good) = beside_two_good_ones("", &bad).await;
-    let first = lost(&proxy, "items").await;
-    assert!(
-        (8..=15).contains(&first),
-        "none is retried before the ejection: {first}"
-    );
-    eventually_async("status names it", || {
-        status_has(&proxy, "responds with 404 to requests that")
+    eventually_async("status names it", || async {
+        tokio::join!(get(proxy.web(), "/items/1"), get(control.web(), "/items/1"));
+        status_has(&proxy, "responds with 404 to requests that").await
     })
     .await;
-    assert_eq!(tokio::join!(lost(&proxy, "items"), lost(&proxy, "other")), (0, 0));
+    assert_eq!(
+        tokio::join!(lost(&proxy, "items"), lost(&control, "items")),
+        (0, 40)
+    );
 
     is_broken.store(false, SeqCst);
     eventually_async("it returns", || async {
-        get(proxy.web(), "/items/1").await;
+        get(proxy.web(), "/other").await;
         proxy.metrics().await.sum("bellwether_ejections_active", &[]) == 0.0
     })
     .await;
+}
+
+#[tokio::test]
+async fn an_endpoint_that_lacks_one_operation_keeps_its_share_and_is_reported() {
+    let old = responding(|target, _| if target.starts_with("/v2") { 404 } else { 200 });
+    let (proxy, _new) = beside_two_good_ones("", &old).await;
+    // Four rounds last longer than an endpoint that serves nothing would stay.
+    for _ in 0..4 {
+        assert_eq!(lost(&proxy, "v2").await, 40);
+        for _ in 0..3 {
+            assert_eq!(get(proxy.web(), "/v1").await.status, 200);
+        }
+    }
+    let sides = format!("{} responded with 404 to", old.address());
+    for words in [
+        "the endpoints disagree about GET /v2/{id}",
+        &sides,
+        "endpoints_disagree",
+    ] {
+        eventually_async(words, || status_has(&proxy, words)).await;
+    }
+    assert_eq!(ejections(&proxy).await, 0.0);
+}
+
+#[tokio::test]
+async fn an_endpoint_that_refuses_one_key_stays_but_not_one_that_refuses_all() {
+    let trial = async |keys: u32| {
+        let refusing = responding(|_, key| if key.is_some() { 401 } else { 200 });
+        let (proxy, _good) = beside_two_good_ones("", &refusing).await;
+        for number in 0..480 {
+            let key = format!("authorization: Bearer {}\r\n", number % keys);
+            ask(proxy.web(), "GET", "/", &key, b"").await;
+            sleep(PACE).await;
+        }
+        ejections(&proxy).await
+    };
+    assert_eq!(tokio::join!(trial(1), trial(7)), (0.0, 1.0));
 }
 
 #[tokio::test]
@@ -92,8 +138,8 @@ async fn streams_without_content_eject_only_where_others_have_some() {
     let all = [mute(), mute(), mute()];
     let (one, _good) = beside_two_good_ones("", &all[0]).await;
     let control = proxy(&with("", IN_TURN, &all.each_ref().map(Upstream::address))).await;
-    let ejections = async |proxy: &Proxy| {
-        join_all((0..150).map(|number| async move {
+    let after_streams = async |proxy: &Proxy| {
+        join_all((0..280).map(|number| async move {
             sleep(2 * PACE * number).await;
             _ = timeout(
                 Duration::from_secs(2),
@@ -102,61 +148,38 @@ async fn streams_without_content_eject_only_where_others_have_some() {
             .await;
         }))
         .await;
-        proxy
-            .metrics()
-            .await
-            .sum("bellwether_ejections_total", &[("detector", "unserved")])
+        ejections(proxy).await
     };
-    assert_eq!(tokio::join!(ejections(&one), ejections(&control)), (1.0, 0.0));
+    assert_eq!(
+        tokio::join!(after_streams(&one), after_streams(&control)),
+        (1.0, 0.0)
+    );
 }
 
 #[tokio::test]
 async fn a_challenge_for_credentials_in_step_with_round_robin_ejects_nobody() {
-    let both = [(); 2].map(|()| {
-        Upstream::each(|mut peer| async move {
-            while let Some(request) = peer.request().await? {
-                let status = if request.fields.has("authorization") {
-                    200
-                } else {
-                    401
-                };
-                peer.answer(&request, status, "", b"").await?;
-            }
-            Ok(())
-        })
-    });
+    let both = [(); 2].map(|()| responding(|_, key| if key.is_some() { 200 } else { 401 }));
     let proxy = proxy(&with("", IN_TURN, &both.each_ref().map(Upstream::address))).await;
-    for fields in ["", "authorization: Bearer a\r\n"].repeat(40) {
+    for fields in ["", "authorization: Bearer a\r\n"].repeat(200) {
         ask(proxy.web(), "GET", "/", fields, b"").await;
         sleep(PACE).await;
     }
-    assert_eq!(both.each_ref().map(Upstream::requests), [40, 40]);
+    assert_eq!(both.each_ref().map(Upstream::requests), [200, 200]);
 }
 
 #[tokio::test]
-async fn a_majority_that_serves_nothing_is_ejected_or_else_reported() {
+async fn a_majority_that_serves_nothing_is_only_reported() {
     let all = [
         Upstream::answers(404, ""),
         Upstream::answers(404, ""),
         Upstream::named("good"),
     ];
-    for (keys, words) in [
-        ("", "2 of 3 endpoints are out of rotation"),
-        (
-            "    outlier_detection: { max_ejection_percent: 50% }\n",
-            "Still uses an endpoint that rejects",
-        ),
-    ] {
-        let proxy = proxy(&with(
-            "",
-            &format!("{IN_TURN}{keys}"),
-            &all.each_ref().map(Upstream::address),
-        ))
-        .await;
-        eventually_async(words, || async {
-            get(proxy.web(), "/").await;
-            status_has(&proxy, words).await
-        })
-        .await;
+    let proxy = proxy(&with("", IN_TURN, &all.each_ref().map(Upstream::address))).await;
+    for _ in 0..4 {
+        assert_eq!(lost(&proxy, "items").await, 80);
     }
+    eventually_async("status reports it", || {
+        status_has(&proxy, "the endpoints disagree")
+    })
+    .await;
 }

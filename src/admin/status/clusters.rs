@@ -9,7 +9,9 @@ use bellwether_core::breaker::BreakerState;
 use bellwether_core::group::{
     GroupPhase, LeaderRouting, MemberStatus, Need, Operation, ReadPolicy, RouteTo, RoutingInput,
 };
-use bellwether_core::status::{ClusterFacts, EndpointFacts, Hang, LeaderFacts, PRESENT};
+use bellwether_core::status::{
+    ClusterFacts, EndpointFacts, Finding, Hang, LeaderFacts, PRESENT, endpoints_disagree,
+};
 
 use super::board::{BoardState, EndpointTrouble};
 use crate::agenda::Agenda;
@@ -130,6 +132,12 @@ pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) ->
     all
 }
 
+/// Reports the clusters whose endpoints respond differently to one operation.
+pub(super) fn disagreements(agenda: &Agenda, now: Moment) -> impl Iterator<Item = Finding> {
+    let clusters = agenda.clusters();
+    clusters.filter_map(move |cluster| Some(endpoints_disagree(&cluster.name, &cluster.disagreement(now)?)))
+}
+
 /// True while readiness waits for a first answer about the cluster, and that is not late yet.
 fn is_starting(cluster: &Cluster, state: &BoardState) -> bool {
     let prefix = format!("cluster {}:", cluster.name);
@@ -215,12 +223,6 @@ fn ignored_heartbeats(endpoint: &Endpoint) -> Option<String> {
     Some(in_words(source, &ground, None))
 }
 
-/// Rejections of an endpoint that stays in rotation because too many others are ejected. New evidence takes a while to gather.
-fn ignored_rejections(endpoint: &Endpoint, now: Moment) -> Option<String> {
-    let evidence = endpoint.rejections()?;
-    (now.since(evidence.at()) < 2 * RECENT).then(|| evidence.to_string())
-}
-
 /// True if failures have opened a breaker of the endpoint.
 fn is_shut(endpoint: &Endpoint) -> bool {
     let mut enforced = endpoint
@@ -285,7 +287,6 @@ fn trouble(
     } else if let Some(trouble) = hang
         .map(|hang| hang.words())
         .or_else(|| ignored_heartbeats(endpoint))
-        .or_else(|| ignored_rejections(endpoint, now))
     {
         (trouble, None, false)
     } else {

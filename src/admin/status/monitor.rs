@@ -70,6 +70,7 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     let traffic = routes::gather(&context.kept.status, &agenda, state, &mut usage, &mut facts);
     facts.clusters = clusters::gather(&agenda, state, &usage);
     let mut findings = sources::beside(judge(&facts), &agenda, now);
+    findings.extend(clusters::disagreements(&agenda, now));
     findings.extend(members::findings(&agenda, state));
     findings.extend(routes::untrusted_proxies(&agenda, now));
     findings.extend(notices::of_http2(&agenda, now));

@@ -73,6 +73,22 @@ impl Traits {
     }
 }
 
+/// The operation of a request in words, such as `GET /items/{id}`. A very long one is cut off.
+pub(crate) fn operation_name(method: &str, path: &str) -> String {
+    let has_ids = !is_grpc(method, path);
+    let segments = path.split('/').map(|segment| {
+        if has_ids && is_id(segment) {
+            "{id}"
+        } else {
+            segment
+        }
+    });
+    let name = format!("{method} {}", segments.collect::<Vec<_>>().join("/"));
+    name.chars().take(LONGEST_OPERATION_NAME).collect()
+}
+
+const LONGEST_OPERATION_NAME: usize = 120;
+
 pub(crate) fn is_id(segment: &str) -> bool {
     let digits = segment.bytes().filter(u8::is_ascii_digit).count();
     segment.len() > LONGEST_NAME || digits > MOST_DIGITS || (digits > 0 && digits == segment.len())

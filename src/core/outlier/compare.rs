@@ -32,7 +32,7 @@ struct ComparedGroup {
 #[derive(Debug, Clone, Copy, Default)]
 struct Sum {
     failed: u64,
-    /// Attempts that were overdue or turned away.
+    /// Attempts that were overdue.
     slow: u64,
     total: u64,
 }
@@ -372,8 +372,7 @@ impl<'a> Comparison<'a> {
         (window.total > 0).then(|| window.unserved_share().max(just_now.unserved_share()))
     }
 
-    /// Share that is taken for usual if the only alternative is an idle standby, which shows nothing. A 429 may be right
-    /// everywhere, and so needs a real comparison.
+    /// Share that is taken for usual if the only alternative is an idle standby, which shows nothing.
     fn unserved_alone(&self, index: usize, own: &Own, row: &Unserved) -> Option<f64> {
         self.siblings(index)
             .find(|(other, known)| known.just_now.slow == 0 && other.failures() == 0)?;

@@ -15,7 +15,7 @@ pub enum Trouble {
     /// The same for any other page, which may be a long poll. That counts only where siblings get the same requests,
     /// and once for each page.
     LongWait(Page),
-    /// 429 or `RESOURCE_EXHAUSTED`.
+    /// Never reported: 429 and `RESOURCE_EXHAUSTED` are [rejections](super::Rejection).
     Pushback,
     /// A failure, where a key decides which endpoint gets a request.
     Failure,

@@ -15,11 +15,11 @@
 //! when all endpoints begin to fail. An endpoint that fails everything is compared with the siblings that have worked
 //! meanwhile; if none has, its failures are forgotten when the outage ends.
 //!
-//! *What may be the nature of a request* ([`Trouble`]: an overdue response, a 429) counts if the endpoint serves no other
+//! *What may be the nature of a request* ([`Trouble`]: an overdue response) counts if the endpoint serves no other
 //! request meanwhile, or has far more of it than its siblings.
 //!
-//! *What is usually the right response* ([`Rejection`]: a 404, a stream without content) counts if the siblings serve the same
-//! operations meanwhile.
+//! *What is usually the right response* ([`Rejection`]: a 404, a 429, a stream without content) counts only if the endpoint serves nothing
+//! at all, while the siblings serve the same operations.
 //!
 //! *Where a key decides which endpoint gets a request*, siblings see other pages and other callers and are no standard
 //! ([`Standard::Retries`]): there only connections count, failures in a row whose retries on other endpoints
@@ -63,6 +63,8 @@ pub use evidence::{OutlierEvidence, Trouble};
 pub use outlier_detector::{
     Cap, Correlated, EjectionDecision, JudgedEndpoint, OutlierDetector, OutlierVerdict, SweepReport, Withheld,
 };
+#[doc(hidden)]
+pub use rejections::Disagreement;
 pub(crate) use rejections::OTHERS_SERVE;
 pub use rejections::{Rejection, RejectionEvidence, RequestPattern, ResponseSample};
 pub use stats::EndpointStats;

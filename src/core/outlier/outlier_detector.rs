@@ -209,7 +209,7 @@ impl OutlierDetector {
         rule(settings, members, index, finding, score, now, rng)
     }
 
-    /// Decides about the member at `index`, which rejects requests that the others serve.
+    /// Decides about the member at `index`, which serves nothing while the others do.
     pub fn judge_rejections(
         &self,
         settings: &OutlierSettings,
@@ -222,10 +222,7 @@ impl OutlierDetector {
         let _alone = self.lock();
         let member = members.get(index).filter(|member| !member.ejection.is_out())?;
         let verdict = rule(settings, members, index, evidence.summary(), score, now, rng)?;
-        if matches!(
-            verdict.ruling,
-            EjectionDecision::Ejected(_) | EjectionDecision::Withheld(Withheld::Cap)
-        ) {
+        if let EjectionDecision::Ejected(_) = verdict.ruling {
             member.stats.responses().restart(Some(evidence.clone()));
         }
         Some(verdict)

@@ -32,7 +32,7 @@ pub struct EndpointStats {
     /// Share of failures on the siblings when the detector last looked, as the bits of an `f32`: keeps failures that all
     /// endpoints have from calling the detector each time.
     others: AtomicU32,
-    /// Attempts; those that were overdue or turned away count as slow.
+    /// Attempts; those that were overdue count as slow.
     window: Window,
     /// Failures of requests that had failed before, and successes that took long. They count against
     /// no endpoint, but show that this one is no better than another.
@@ -47,6 +47,8 @@ pub struct EndpointStats {
     withheld: AtomicU32,
     /// Time of the last ejection by comparison with siblings, in nanoseconds; 0 for none.
     fell: AtomicU64,
+    /// Time at which the last exchange broke that was counted, in nanoseconds.
+    broke: AtomicU64,
     pub(super) keys: AtomicKeys,
     /// Allocated where a rule is written.
     written: OnceLock<Box<WrittenCounts>>,
@@ -69,6 +71,7 @@ impl EndpointStats {
 
             withheld: AtomicU32::new(0),
             fell: AtomicU64::new(0),
+            broke: AtomicU64::new(0),
             keys: AtomicKeys::default(),
             written: OnceLock::new(),
         }
@@ -173,12 +176,14 @@ impl EndpointStats {
             AttemptOutcome::Pushback(_) if kind == FailureStage::Gateway => {
                 AttemptOutcome::Failure(Origin::Remote)
             }
-            AttemptOutcome::Pushback(_) => {
-                return self.not_served(settings, Trouble::Pushback, choice, began, now);
-            }
+            // A 429 is often the correct response, so it is left to the rule for rejections.
+            AttemptOutcome::Pushback(_) => return false,
             outcome => outcome,
         };
-        if attempted.has_failed_before && !kind.is_unconnected() {
+        let is_break = outcome == AttemptOutcome::Failure(Origin::Local) && kind == FailureStage::Other;
+        if (attempted.has_failed_before && !kind.is_unconnected())
+            || (is_break && self.broke_with_others(began, now))
+        {
             self.set_aside(now);
             return false;
         }
@@ -194,6 +199,18 @@ impl EndpointStats {
         }
     }
 
+    /// Records a broken exchange. True if it was in flight when another broke a moment ago. A restart breaks all of them at once,
+    /// which is one failure and not a row. The refused connections that follow eject the endpoint only until it is back.
+    fn broke_with_others(&self, began: Moment, now: Moment) -> bool {
+        // Ordering: Relaxed; two workers that race count one failure too many.
+        let last = Moment::from_nanos(self.broke.load(Ordering::Relaxed));
+        let is_same_event = began < last && now.since(last) < AT_ONCE;
+        if !is_same_event {
+            self.broke.store(now.as_nanos(), Ordering::Relaxed);
+        }
+        is_same_event
+    }
+
     /// Records a request that `began` then and was not served, once. True if the detector has to look.
     #[must_use]
     pub fn not_served(
@@ -207,7 +224,7 @@ impl EndpointStats {
         if choice == Choice::Sole || self.is_outdated(began) {
             return false;
         }
-        if trouble.is_overdue() || trouble == Trouble::Pushback {
+        if trouble.is_overdue() {
             self.window.record(CallResult::Slow, now);
         }
         let count = self.streak.not_served(trouble, choice, began, now);
@@ -553,6 +570,9 @@ pub(super) fn threshold(settings: &OutlierSettings, trouble: Trouble) -> Option<
     };
     threshold.map(NonZeroU32::get)
 }
+
+/// Time within which the connections of a process that ends are seen to break.
+const AT_ONCE: Duration = Duration::from_millis(50);
 
 /// Age up to which a failure says something about the present.
 pub(super) const JUST_NOW: Duration = Duration::from_secs(2);

@@ -142,6 +142,31 @@ impl Fleet {
 }
 
 #[test]
+fn exchanges_that_break_at_once_count_as_one_failure() {
+    let settings = OutlierSettings::default();
+    let failed = |apart: Duration| {
+        let stats = EndpointStats::new(settings.window);
+        let attempted = Attempted {
+            outcome: AttemptOutcome::Failure(crate::outcome::Origin::Local),
+            kind: FailureStage::Other,
+            began: Moment::from_nanos(1),
+            took: Duration::ZERO,
+            choice: Choice::Balanced,
+            has_failed_before: false,
+        };
+        let start = Moment::ZERO.plus(Duration::from_secs(1));
+        for nth in 0..10 {
+            _ = stats.observe(&settings, &attempted, start.plus(apart * nth));
+        }
+        stats.counts(start.plus(apart * 10)).failed
+    };
+    assert_eq!(
+        [1, 100].map(|millis| failed(Duration::from_millis(millis))),
+        [1, 10]
+    );
+}
+
+#[test]
 fn a_row_is_held_against_who_fails_alone() {
     let settings = OutlierSettings::default();
     for (size, rounds) in [(2, 7), (3, 6), (10, 5)] {

@@ -11,6 +11,7 @@
 
 mod access_file;
 mod acme;
+mod disagreement;
 mod drill;
 mod dropped;
 mod facts;
@@ -43,6 +44,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use access_file::{AccessFallback, AccessFileProblem};
 pub use acme::DueCertificate;
+#[doc(hidden)]
+pub use disagreement::endpoints_disagree;
 pub use drill::{drill_finding, mark_drilled};
 pub use dropped::{Dropped, Tally};
 pub use facts::{

@@ -350,8 +350,6 @@ pub(super) fn endpoints_out(cluster: &ClusterFacts) -> Option<Finding> {
             Impact::Waiting,
             "Still sends requests to an endpoint that hangs, where they wait until they time out.".to_owned(),
         ),
-        false if troubled.iter().any(|endpoint| endpoint.out_since.is_none() && endpoint.trouble.contains(OTHERS_SERVE)) => (
-        Impact::Refusing, "Still uses an endpoint that rejects requests, because `max_ejection_percent` allows no more ejections.".to_owned()),
         false => (Impact::Covered, does),
     };
     let mut finding = Finding::new("endpoints_out", name, impact, share_out(cluster, &troubled))
@@ -441,8 +439,8 @@ fn advice(cluster: &ClusterFacts) -> String {
                 .any(|endpoint| endpoint.trouble.contains(OTHERS_SERVE)) =>
         {
             format!(
-                "Look at the log of {subject}, and compare versions, configuration and secrets with the healthy endpoints. Traffic \
-             returns automatically once these requests are served."
+                "Look at the log of {subject}, and compare versions, configuration and secrets with the other endpoints. \
+                 Traffic returns automatically once it serves any request."
             )
         }
         false if cluster.is_in_panic && cluster.succeeds => {

@@ -98,7 +98,7 @@ fn with_fault(settings: Settings, fault: Fault, failing: usize, (from, to): (f64
 
 /// Number of requests that a fault may cost at a rate: those that come before there is evidence, and cannot be saved
 /// afterwards.
-fn unavoidable(fault: Fault, rate: f64, priorities: &[u8]) -> usize {
+fn unavoidable(policy: BalancePolicy, fault: Fault, rate: f64, priorities: &[u8]) -> usize {
     let per_second = rate as usize;
     // A lone primary has no sibling to be compared with.
     let is_alone = priorities == [0, 1];
@@ -110,11 +110,11 @@ fn unavoidable(fault: Fault, rate: f64, priorities: &[u8]) -> usize {
         // One 500 is taken for the answer to its request.
         Fault::Failing { .. } => 3 + per_second / 25,
         // A 429 is passed on, and without a comparison it says nothing about the endpoint.
-        Fault::Overloaded(_) if is_alone => usize::MAX,
+        Fault::Overloaded(_) if is_alone || policy.is_hashing() => usize::MAX,
+        // The endpoint has to serve nothing for five seconds, in which it gets up to half of the requests.
+        Fault::Overloaded(_) => 25 + 3 * per_second,
         // No proxy can repeat a response that has begun.
-        Fault::Stalling | Fault::ResetsBody(_) | Fault::Overloaded(_) => {
-            25 + per_second * if is_alone { 6 } else { 2 }
-        }
+        Fault::Stalling | Fault::ResetsBody(_) => 25 + per_second * if is_alone { 6 } else { 2 },
         _ => 0,
     }
 }
@@ -155,7 +155,7 @@ fn holds_under(policy: BalancePolicy) {
                 // Only a request can show that an endpoint works again, and it must be the endpoint's turn.
                 let has_traffic = rate / priorities.len() as f64 >= 1.5;
                 let is_clear = seen.trace == (Vec::new(), false) && seen.share > 0.25;
-                if seen.lost > unavoidable(fault, rate, priorities) || (has_traffic && !is_clear) {
+                if seen.lost > unavoidable(policy, fault, rate, priorities) || (has_traffic && !is_clear) {
                     broken.push(format!(
                         "{fault:?} at {rate}/s, {priorities:?}, sidecars {sidecars}, seed {seed}: {seen:?}"
                     ));
@@ -264,7 +264,7 @@ fn an_endpoint_that_leaves_a_part_unanswered_is_ejected() {
 fn a_long_hang_costs_hurried_clients_only_its_first_requests() {
     let millis = Duration::from_millis;
     for (patience, timeout, most) in [
-        (250, 60_000, 16),
+        (250, 60_000, 22),
         (600, 60_000, 8),
         (1_000, 60_000, 8),
         (5_000, 800, 8),

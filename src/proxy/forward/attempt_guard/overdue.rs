@@ -18,7 +18,8 @@ impl AttemptGuard {
     pub(crate) fn remember_page(&self, cx: &RequestCx, now: Moment) {
         let Some(took) = self.rtt else { return };
         cx.note_response(&self.cluster, self.ending, took, now);
-        if self.ending == Ending::Answered {
+        // An error such as 404 comes at once, and would make the endpoints that really serve the page look as if they hung.
+        if self.ending == Ending::Answered && self.code < 400 {
             self.cluster.state.pages.record(|| cx.page(), took, now);
         }
     }

@@ -2,7 +2,7 @@
 
 use bellwether_core::AttemptOutcome;
 use bellwether_core::blame::{Ending, LEAST_PATIENCE};
-use bellwether_core::outlier::{Choice, Rejection, RequestPattern};
+use bellwether_core::outlier::{Choice, FailureStage, Rejection, RequestPattern};
 use bellwether_core::written::Key;
 use bellwether_headers::Headers;
 
@@ -19,11 +19,24 @@ impl AttemptGuard {
                 && !self.has_failed_before
                 && self.cluster.samples_response(self.index, now))
         {
-            self.pattern = Some(RequestPattern::of(
-                cx.method.as_str(),
-                cx.uri.path(),
-                request.contains_key(http::header::AUTHORIZATION),
-            ));
+            let (method, path) = (cx.method.as_str(), cx.uri.path());
+            let authorization = request.get(http::header::AUTHORIZATION);
+            let pattern =
+                RequestPattern::with_authorization(method, path, authorization.map(|value| value.as_bytes()));
+            if let Some(responses) = self.cluster.endpoints[self.index].responses() {
+                responses.learn_name(pattern, method, path);
+            }
+            self.pattern = Some(pattern);
+        }
+    }
+
+    /// True for a response that is served or rejected. A 429 is a rejection, whereas a 503 is a failure even with `Retry-After`.
+    #[inline]
+    fn is_no_failure(&self) -> bool {
+        match self.ending {
+            Ending::Answered | Ending::Switched => true,
+            Ending::AskedForLess => self.kind() != FailureStage::Gateway,
+            _ => false,
         }
     }
 
@@ -36,18 +49,22 @@ impl AttemptGuard {
         }
     }
 
-    /// Reports a sampled response, at its first content or at its end.
+    /// Reports a response, at its first content or at its end.
     #[inline]
     pub(super) fn report_sample(&mut self) {
-        if !self.is_probe()
-            && let Some(pattern) = self.pattern.take()
-            && matches!(self.ending, Ending::Answered | Ending::Switched)
-        {
+        if self.is_probe() || !self.is_no_failure() {
+            return;
+        }
+        let rejection = self.rejection();
+        if let (None, Some(responses)) = (rejection, self.cluster.endpoints[self.index].responses()) {
+            responses.note_served();
+        }
+        if let Some(pattern) = self.pattern.take() {
             let event_cx = self.event_cx(self.worker.tools.wheel.recent());
             self.cluster.compare_response(
                 self.index,
                 pattern,
-                self.rejection(),
+                rejection,
                 event_cx,
                 &mut self.worker.rng.borrow_mut(),
             );
@@ -56,9 +73,7 @@ impl AttemptGuard {
 
     /// The outcome of a response that tests an ejected endpoint and is no failure.
     pub(super) fn outcome_of_trial(&self) -> Option<AttemptOutcome> {
-        let pattern = self
-            .pattern
-            .filter(|_| self.is_probe() && self.ending == Ending::Answered)?;
+        let pattern = self.pattern.filter(|_| self.is_probe() && self.is_no_failure())?;
         Some(
             self.cluster
                 .outcome_of_trial(self.index, pattern, self.rejection()),

@@ -134,7 +134,8 @@ impl Builder<'_> {
         };
         if world.has_authorization {
             let path = target.split('?').next().unwrap_or_default();
-            order.operation.pattern = RequestPattern::of(operation.method, path, true);
+            order.operation.pattern =
+                RequestPattern::with_authorization(operation.method, path, Some(&[index as u8]));
         }
         let factor = match operation.is_wide {
             // A log-normal distribution with a mean of 1.

@@ -1,12 +1,16 @@
 //! Connects an attempt to the rule for rejections, as `src/proxy/forward/attempt_guard/rejection.rs` does.
 
+use bellwether_core::AttemptOutcome;
 use bellwether_core::blame::LEAST_PATIENCE;
 use bellwether_core::outlier::{Choice, Rejection, ResponseSample};
-use bellwether_core::{AttemptOutcome, Origin};
 
 use super::{Attempt, Sim};
 use crate::client::Order;
 use crate::settings::Rule;
+
+fn is_no_failure(attempt: &Attempt) -> bool {
+    attempt.outcome == Some(AttemptOutcome::Success) || (attempt.status == 429 && attempt.outcome.is_some())
+}
 
 impl Sim {
     /// Decides whether the response that has just begun is compared.
@@ -20,7 +24,7 @@ impl Sim {
                 .outlier
                 .is_some_and(|settings| settings.failure_rate.is_some())
             && self.responses(attempt.server).take_turn(self.now);
-        if is_compared || attempt.rights.ejection.is_some() {
+        if is_compared {
             attempt.pattern = Some(order.operation.pattern);
         }
     }
@@ -29,12 +33,16 @@ impl Sim {
         self.proxy.endpoints[server].stats.responses()
     }
 
-    fn responses_beside(&self, server: usize) -> impl Iterator<Item = &ResponseSample> {
+    /// The weight of an endpoint, and the others that it is compared with.
+    fn beside(&self, server: usize) -> (u32, impl Iterator<Item = (&ResponseSample, u32)>) {
         let members = &self.settings.members;
-        (0..self.servers.len())
+        let others = (0..self.servers.len())
             .filter(move |other| *other != server && members[*other].1 == members[server].1)
-            .filter(|other| self.proxy.endpoints[*other].arbiter.availability().is_available())
-            .map(|other| self.responses(other))
+            .filter(|other| self.proxy.endpoints[*other].arbiter.availability().is_available());
+        (
+            members[server].0,
+            others.map(|other| (self.responses(other), members[other].0)),
+        )
     }
 
     fn rejection(&self, attempt: &Attempt) -> Option<Rejection> {
@@ -48,17 +56,19 @@ impl Sim {
 
     /// Reports a sampled response, at its first content or at its end.
     pub(super) fn report_sample(&mut self, attempt: &mut Attempt) {
-        if attempt.rights.ejection.is_some() || attempt.outcome != Some(AttemptOutcome::Success) {
+        if attempt.rights.ejection.is_some() || !is_no_failure(attempt) {
             return;
+        }
+        let (server, rejection, now) = (attempt.server, self.rejection(attempt), self.now);
+        if rejection.is_none() {
+            self.responses(server).note_served();
         }
         let (Some(pattern), Some(settings)) = (attempt.pattern.take(), self.settings.outlier) else {
             return;
         };
-        let (server, now) = (attempt.server, self.now);
-        let others = self.responses_beside(server);
         let Some(evidence) =
             self.responses(server)
-                .record(pattern, self.rejection(attempt), others, &settings, now)
+                .record_weighted(pattern, rejection, self.beside(server), &settings, now)
         else {
             return;
         };
@@ -78,27 +88,13 @@ impl Sim {
 
     /// The outcome of a response that tests an ejected endpoint and is no failure.
     pub(super) fn outcome_of_trial(&self, attempt: &Attempt) -> Option<AttemptOutcome> {
-        if attempt.rights.ejection.is_none() || attempt.outcome != Some(AttemptOutcome::Success) {
+        if attempt.rights.ejection.is_none() || !is_no_failure(attempt) {
             return None;
         }
-        let (pattern, rejection) = (attempt.pattern?, self.rejection(attempt));
-        let evidence = self.responses(attempt.server).evidence();
-        let Some(evidence) = evidence.filter(|evidence| {
-            self.responses_beside(attempt.server)
-                .any(|other| other.serves(evidence))
-        }) else {
-            return Some(AttemptOutcome::Success);
-        };
+        let server = attempt.server;
         Some(
-            if rejection
-                .is_some_and(|rejection| (rejection == Rejection::NoContent) == evidence.is_about_streams())
-            {
-                AttemptOutcome::Failure(Origin::Remote)
-            } else if evidence.concerns(pattern) {
-                AttemptOutcome::Success
-            } else {
-                AttemptOutcome::Ignored
-            },
+            self.responses(server)
+                .outcome_of_trial(self.rejection(attempt), self.beside(server)),
         )
     }
 }

@@ -486,7 +486,7 @@ impl Sim {
             _ => AttemptOutcome::Success,
         });
         let well = matches!(attempt.outcome, Some(AttemptOutcome::Success));
-        if well {
+        if status < 400 {
             self.proxy
                 .pages
                 .record(|| request.order.operation.page, took, self.now);
@@ -562,6 +562,17 @@ impl Sim {
     fn judge_stream(&mut self, request: &mut Request, place: usize) {
         if request.attempts[place].status != 200 {
             return;
+        }
+        let attempt = &mut request.attempts[place];
+        if self.proxy.endpoints[attempt.server].ejection.is_ended_by_head()
+            && let Some(trial) = attempt.rights.ejection.take()
+        {
+            self.judge(
+                attempt.server,
+                trial,
+                AttemptOutcome::Success,
+                EjectionCause::Answers,
+            );
         }
         if let (Some(held), Some(breaker)) = (request.permit.take(), &mut self.proxy.breaker) {
             breaker.record(
@@ -669,12 +680,14 @@ impl Sim {
                 && !request.tried.contains(other)
                 && self.proxy.endpoints[*other].arbiter.availability().is_available()
         });
+        let is_routine = self.proxy.pages.is_routine(request.order.operation.page);
         !self.settings.sidecars
-            && endpoint.last_response.is_first_break(self.now)
-            && endpoint.load.waiting() == 0
-            && request.retries.retries_suspects()
-            && others.count() == 1
-            && !self.proxy.pages.is_routine(request.order.operation.page)
+            && request.retries.may_spread_crash(
+                (&endpoint.last_response, &endpoint.load),
+                is_routine,
+                others.count(),
+                self.now,
+            )
             && !self.servers[server].accepts(self.now)
     }
 
@@ -1041,7 +1054,7 @@ impl Sim {
         };
         let mut terms = settings.ejection;
         let rejections = self.proxy.endpoints[server].stats.responses().evidence();
-        if rejections.is_some_and(|evidence| evidence.is_total()) {
+        if rejections.is_some() {
             terms.trials = terms.trials.min(1);
         }
         let conclusion = probe.judge(&terms, outcome, cause, self.now, &mut self.rng);
