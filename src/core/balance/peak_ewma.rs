@@ -10,8 +10,9 @@
 //! equal. Smaller differences are mostly chance. Following them gives one endpoint most of the requests for seconds at a time,
 //! which trips its rate limit while the cluster has room.
 //!
-//! No endpoint counts as faster or less busy than is typical. One that is far faster than most others may be doing less than they
-//! do, such as serving a placeholder page, so a slow minority is avoided but a fast minority is not preferred.
+//! No endpoint counts as faster than is typical, so a fast minority gets more requests only when the others are busier. Only one
+//! that is idle or clearly faster counts as less busy than is typical. One that responds at once may be serving only a placeholder
+//! page, so it does not, unless the others keep clients waiting and may need its help.
 //!
 //! *Common* is the same for all endpoints: a few milliseconds that nobody notices, the time that responses take after their head, and a multiple of a typical time
 //! that is long. Such times depend on the request and not on its endpoint, so the longer they are, the more the requests in
@@ -51,15 +52,18 @@ impl Cost {
         now: Moment,
     ) -> Self {
         // An endpoint that has been silent for longer takes at least as long.
-        let estimate = load
-            .estimate(now, typical / 2.0)
-            .unwrap_or(typical)
-            .max(load.silence(now));
+        let silence = load.silence(now);
+        let estimate = load.estimate(now, typical / 2.0).unwrap_or(typical).max(silence);
         let success = load.success(now).max(SUCCESS_FLOOR);
+        let own = load.in_flight() as f32 / weight;
+        let may_be_placeholder = estimate < AT_ONCE && typical < LONG;
+        let has_room = (own == 0.0 || CLEARLY * estimate < typical) && !may_be_placeholder;
+        let in_flight = if has_room { own } else { own.max(in_flight) };
+        let may_queue = common >= VERY_LONG || silence >= OCCUPIED;
         Self {
             seconds: estimate.max(typical) + common + UNNOTICED,
-            factor: (in_flight.max(load.in_flight() as f32 / weight) + 1.0) / (success * success),
-            margin: if common >= VERY_LONG { BUSIER } else { CLEARLY },
+            factor: (in_flight + 1.0) / (success * success),
+            margin: if may_queue { BUSIER } else { CLEARLY },
         }
     }
 
@@ -166,10 +170,14 @@ fn median(
 /// Factor beyond which one endpoint is clearly slower, or clearly more expensive, than another.
 const CLEARLY: f32 = 2.0;
 
-/// The smaller margin that applies where the common part is this many seconds. A request that waits for a worker behind responses
-/// as long as those of a language model loses seconds, so one request more or less matters.
+/// The smaller margin that applies where the common part is `VERY_LONG` seconds, or an endpoint has not responded for `OCCUPIED`
+/// seconds. A request that waits for a worker behind a slow one loses all that time, so one request more or less matters.
 const BUSIER: f32 = 1.25;
 const VERY_LONG: f32 = 1.0;
+const OCCUPIED: f32 = 0.1;
+
+/// Response time in seconds below which an endpoint may not be doing any work.
+const AT_ONCE: f32 = 0.01;
 
 /// Time in seconds that is added to every response time, so that 1 ms and 5 ms are similar.
 const UNNOTICED: f32 = 0.004;

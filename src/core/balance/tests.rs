@@ -211,7 +211,7 @@ fn peak_ewma_gives_similar_members_equal_shares() {
 }
 
 #[test]
-fn peak_ewma_avoids_a_slow_minority_but_does_not_prefer_a_fast_one() {
+fn peak_ewma_avoids_a_slow_minority_but_does_not_prefer_a_placeholder() {
     let one_slow: Behaviour = |member, _| {
         (
             Duration::from_millis(if member == 0 { 200 } else { 20 }),

@@ -2,7 +2,7 @@
 
 use super::finding::{Finding, Impact};
 use super::words::{listed, shell_word};
-use crate::outlier::Disagreement;
+use crate::outlier::{Disagreement, Rejection};
 
 /// Reports a disagreement among the endpoints of a cluster.
 #[doc(hidden)]
@@ -15,6 +15,10 @@ pub fn endpoints_disagree(cluster: &str, disagreement: &Disagreement) -> Finding
         .operation
         .as_deref()
         .unwrap_or("rarely requested paths");
+    let settings = match disagreement.rejection {
+        Rejection::Status(429) | Rejection::Grpc(8) => "rate limits, quotas and versions",
+        _ => "versions, configuration and secrets",
+    };
     let title = format!("{cluster}: the endpoints disagree about {operation}");
     let mut finding = Finding::new("endpoints_disagree", cluster, Impact::Rejecting, title)
         .why(format!(
@@ -29,9 +33,10 @@ pub fn endpoints_disagree(cluster: &str, disagreement: &Disagreement) -> Finding
         ))
         .does("Keeps both sides in rotation, because it cannot know which response is correct.")
         .you(format!(
-            "This is normal during a deployment. Otherwise, compare the versions, configuration and secrets of the two sides, \
-             and take the wrong one out of rotation with `bellwether endpoint {} ADDRESS drain`.",
- shell_word(cluster)))
+            "This is normal during a deployment. Otherwise, compare the {settings} of the two sides, and take the wrong one \
+             out of rotation with `bellwether endpoint {} ADDRESS drain`.",
+            shell_word(cluster)
+        ))
         .command(&["status", cluster]);
     finding.cluster = Some(cluster.to_owned());
     finding

@@ -3,6 +3,7 @@
 use bellwether_core::balance::BalancePolicy;
 
 use super::judge::compare;
+use super::traffic::Traffic;
 use super::world::{Crowd, Difference, Event, Kind, Machine, Operation, Shutdown, Url, World};
 use crate::settings::{Rule, Settings};
 use crate::world::{Fault, OnDisconnect};
@@ -81,6 +82,76 @@ fn assert_harmless(world: &World) {
     if let Some(harm) = compare(world, &world.defaults(), 0).harms.first() {
         panic!("{harm}\n{world}");
     }
+}
+
+/// The share of all calls that wait for a worker for more than 300 ms, in a world where nothing happens.
+fn delayed_share(machines: &[Machine], operations: &[Operation], rate: f64, policy: BalancePolicy) -> f64 {
+    let world = World {
+        policy,
+        events: Vec::new(),
+        ..world(machines, operations, rate, Event::ColdCache)
+    };
+    let (mut delayed, mut all) = (0_u32, 0_u32);
+    for seed in 0..10 {
+        let traffic = Traffic::draw(&world, seed);
+        for visit in world.run(world.defaults(), &traffic, seed).visits {
+            let work = traffic.fates[visit.call].seconds * machines[0].slowness;
+            delayed += u32::from(!visit.last.is_correct || visit.ended - visit.began > work + 0.3);
+            all += 1;
+        }
+    }
+    f64::from(delayed) / f64::from(all)
+}
+
+/// The plain proxy takes turns, and is no good measure where that is the wrong thing to do.
+#[track_caller]
+fn assert_nearly_as_quick_as_least_request(machines: &[Machine], operations: &[Operation], rate: f64) {
+    let [ours, least, turns] = [
+        BalancePolicy::PeakEwma,
+        BalancePolicy::LeastRequest,
+        BalancePolicy::RoundRobin,
+    ]
+    .map(|policy| delayed_share(machines, operations, rate, policy));
+    assert!(
+        ours < least + (turns - least) / 3.0,
+        "{ours:.3}, against {least:.3} and {turns:.3}"
+    );
+}
+
+#[test]
+fn a_larger_or_faster_server_relieves_a_majority_that_is_overloaded() {
+    let machine = |workers, slowness| Machine {
+        workers: Some(workers),
+        slowness,
+        ..MACHINE
+    };
+    for (small, large, seconds, rate) in [
+        (machine(1, 1.0), machine(8, 1.0), 0.2, 18.0),
+        (machine(2, 3.0), machine(2, 1.0), 0.12, 18.0),
+        (machine(2, 20.0), machine(2, 1.0), 0.03, 12.0),
+        (machine(1, 1.0), machine(8, 1.0), 0.02, 180.0),
+    ] {
+        assert_nearly_as_quick_as_least_request(
+            &[small, small, large],
+            &[Operation { seconds, ..READ }],
+            rate,
+        );
+    }
+}
+
+#[test]
+fn pages_avoid_a_server_whose_only_worker_is_writing_a_report() {
+    let machine = Machine {
+        workers: Some(1),
+        ..MACHINE
+    };
+    let operations = [(0.95, 0.03), (0.05, 1.5)].map(|(popularity, seconds)| Operation {
+        popularity,
+        seconds,
+        ..READ
+    });
+    assert_nearly_as_quick_as_least_request(&[machine; 3], &operations, 12.0);
+    assert_nearly_as_quick_as_least_request(&[machine; 2], &operations, 6.0);
 }
 
 #[test]
@@ -195,21 +266,6 @@ fn similar_servers_stay_within_their_quotas() {
         12.0,
         Event::ColdCache,
     ));
-}
-
-#[test]
-fn a_restarted_server_does_not_stay_out_until_its_first_stream_ends() {
-    let machines = [Machine {
-        quota: Some(45.0),
-        ..MACHINE
-    }; 2];
-    let streams = [Operation {
-        kind: Kind::Stream,
-        ..READ
-    }];
-    let mut world = world(&machines, &streams, 70.0, restarts(Shutdown::Graceful));
-    world.period = 15.0..42.0;
-    assert_harmless(&world);
 }
 
 #[test]

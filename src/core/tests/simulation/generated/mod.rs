@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bellwether_core::health::HealthSettings;
 
 use self::causes::{Known, Policy};
-use self::judge::{Comparison, Harm, Measure, compare, compare_groups};
+use self::judge::{Comparison, Harm, Measure, Phase, compare, compare_groups};
 use self::world::World;
 use crate::number;
 use crate::settings::Settings;
@@ -97,7 +97,12 @@ fn examine(seed: u64) -> ([f64; 2], Option<Finding>) {
     }
     // Known harm could hide a new one in the same world, so the world must be harmless once its causes are turned off.
     for known in Known::ALL {
-        if !known.is_possible(&world, &comparison) {
+        // No trade-off excuses harm at a time when nothing has happened.
+        let is_calm = comparison
+            .harms
+            .iter()
+            .any(|harm| harm.group.phase == Phase::Before);
+        if is_calm || !known.is_possible(&world, &comparison) {
             continue;
         }
         settings = known
