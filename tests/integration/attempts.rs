@@ -339,8 +339,9 @@ async fn a_stuck_endpoint_that_loses_against_copies_gains_no_traffic() {
     let (hangs, _) = stuck(&never);
     let [fine, more] = ["fine", "more"].map(Upstream::named);
     let cluster = "    slow_start: off\n    outlier_detection: off\n";
+    // The balancer ignores small differences, so the delay has to be clearly longer than a response on a busy machine.
     let proxy = proxy(&with(
-        HEDGED,
+        &HEDGED.replace("20ms", "200ms"),
         cluster,
         &[hangs.address(), fine.address(), more.address()],
     ))

@@ -462,7 +462,7 @@ async fn one_of_three_that_fails_costs_few_requests() {
     assert!(lost(1, 1, "off").await > 100);
 }
 
-/// A service that dies takes all calls of a connection with it: that is one event, and forty lost connections are forty.
+/// A service that dies takes all its calls with it. That is one event, whether they share one connection or have forty.
 #[tokio::test]
 async fn calls_that_are_lost_with_one_connection_count_once() {
     let served = |protocol: &'static str, endpoints: [SocketAddr; 2]| async move {
@@ -499,7 +499,7 @@ async fn calls_that_are_lost_with_one_connection_count_once() {
         let metrics = proxy.metrics().await;
         metrics.sum("bellwether_ejections_total", &[("enforced", "true")])
     };
-    assert_eq!((of(over_one).await, of(over_forty).await), (0.0, 1.0));
+    assert_eq!((of(over_one).await, of(over_forty).await), (0.0, 0.0));
 }
 
 /// Who refused connections is found by the proxy itself, without a request that waits or fails.

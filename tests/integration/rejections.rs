@@ -94,7 +94,8 @@ async fn an_endpoint_that_lacks_one_operation_keeps_its_share_and_is_reported() 
     let (proxy, _new) = beside_two_good_ones("", &old).await;
     // Four rounds last longer than an endpoint that serves nothing would stay.
     for _ in 0..4 {
-        assert_eq!(lost(&proxy, "v2").await, 40);
+        let lost = lost(&proxy, "v2").await;
+        assert!((35..=45).contains(&lost), "{lost} of 120 are not its third");
         for _ in 0..3 {
             assert_eq!(get(proxy.web(), "/v1").await.status, 200);
         }

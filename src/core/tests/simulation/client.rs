@@ -28,6 +28,10 @@ pub struct Clients {
 
 /// One request.
 #[derive(Debug, Clone, Copy)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "the properties of a request are independent"
+)]
 pub struct Order {
     pub get: bool,
     /// True if the request may be sent again after a server has seen it.

@@ -11,6 +11,7 @@ use bellwether_core::{Mode, Prng, breaker, budget, ejection, health, hedge, outl
 use crate::client::Clients;
 
 #[derive(Debug, Clone)]
+#[expect(clippy::struct_excessive_bools, reason = "the settings are independent")]
 pub struct Settings {
     /// One endpoint at a time is unwell, and nothing else happens: then hardly a GET may fail.
     pub gentle: bool,

@@ -269,6 +269,25 @@ fn similar_servers_stay_within_their_quotas() {
 }
 
 #[test]
+fn a_restarted_server_does_not_stay_out_until_its_first_stream_ends() {
+    let streams = [Operation {
+        kind: Kind::Stream,
+        ..READ
+    }];
+    let world = world(&[MACHINE; 2], &streams, 70.0, restarts(Shutdown::Graceful));
+    // The server is down for half a second, and the next test connection follows within one more.
+    let soon = world.turn_of(0) + 1.6..world.turn_of(0) + 2.4;
+    for seed in 0..5 {
+        let play = world.run(world.defaults(), &Traffic::draw(&world, seed), seed);
+        let visits = play.visits.iter().filter(|visit| soon.contains(&visit.began));
+        let served = visits
+            .filter(|visit| visit.last.response == Some((0, 200)))
+            .count();
+        assert!(served >= 8, "{served} of about 56 streams, with seed {seed}");
+    }
+}
+
+#[test]
 fn a_server_whose_restart_breaks_many_requests_returns_as_soon_as_it_is_back() {
     let machines = [Machine {
         quota: Some(65.0),

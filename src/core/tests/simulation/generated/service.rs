@@ -44,7 +44,7 @@ impl Service {
         for event in &self.world.events {
             match *event {
                 Event::ColdCache if period.contains(&at) => {
-                    cached *= (at - period.start) / (period.end - period.start)
+                    cached *= (at - period.start) / (period.end - period.start);
                 }
                 Event::Restarts { down, cold, .. } if operation.kind != Kind::LongPoll => {
                     let age = at - self.world.turn_of(server) - down;
@@ -214,7 +214,7 @@ impl World {
                     }
                 }
                 Event::OtherOutages => {
-                    changes.extend([(start, Change::OtherOutages(3)), (end, Change::OtherOutages(0))])
+                    changes.extend([(start, Change::OtherOutages(3)), (end, Change::OtherOutages(0))]);
                 }
                 _ => {}
             }

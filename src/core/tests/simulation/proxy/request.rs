@@ -925,7 +925,6 @@ impl Sim {
         self.stats.unserved += u64::from(matches!(how, "connect" | "no_endpoint" | "all_tried"));
         if let (Some(held), Some(breaker)) = (request.permit.take(), &mut self.proxy.breaker) {
             let outcome = match how {
-                "ok" => AttemptOutcome::Success,
                 // Without a failure rate the breaker judges the head.
                 "cut"
                     if self
@@ -938,7 +937,7 @@ impl Sim {
                 }
                 "status" if request.status >= 500 => AttemptOutcome::Failure(Origin::Remote),
                 "status" if request.status == 429 => AttemptOutcome::Pushback(None),
-                "status" => AttemptOutcome::Success,
+                "ok" | "status" => AttemptOutcome::Success,
                 "timeout" if request.hurried => AttemptOutcome::Ignored,
                 "no_endpoint" | "all_tried" | "overflow" | "overload" | "left" => AttemptOutcome::Ignored,
                 _ => AttemptOutcome::Failure(Origin::Local),

@@ -36,7 +36,7 @@ impl Sim {
         let known = &mut self.servers[server];
         match known.workers {
             Some(workers) if order.needs_worker && known.running.len() >= workers => {
-                known.queue.push_back(job)
+                known.queue.push_back(job);
             }
             Some(_) if order.needs_worker => self.occupy_worker(server, &job),
             _ => {
