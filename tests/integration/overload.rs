@@ -199,7 +199,11 @@ async fn the_queue_is_bounded_in_requests() {
         let (_, answer) = waiting.join_next().await.unwrap().unwrap();
         answer.is_refusal(503, "overload");
     }
-    assert!(proxy.metrics().await.sum("bellwether_upstream_queue_length", &[]) <= 5.0);
+    // The gauge also counts a request in the moment in which it is being refused.
+    eventually_async("only five requests wait", || async {
+        proxy.metrics().await.sum("bellwether_upstream_queue_length", &[]) <= 5.0
+    })
+    .await;
 }
 
 #[tokio::test]

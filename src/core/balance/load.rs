@@ -258,7 +258,21 @@ impl Load {
     /// Ends an attempt that was given up because another was faster: the endpoint takes at least `waited`.
     pub fn end_at_least(&self, waited: Duration, now: Moment) {
         self.end_ignored();
-        if self.estimate(now, f32::INFINITY) < Some(waited.as_secs_f32()) {
+        let Some(estimate) = self.estimate(now, f32::INFINITY) else {
+            // An endpoint that has never responded would otherwise pass for a typical one for ever. As with any slow sample, it
+            // takes a second one to count.
+            // Ordering: Relaxed; a lone value.
+            if self
+                .last_good
+                .swap(UNANSWERED | NEVER_ANSWERED, Ordering::Relaxed)
+                & NEVER_ANSWERED
+                != 0
+            {
+                self.observe(waited, now, SampleEffect::Typical);
+            }
+            return;
+        };
+        if estimate < waited.as_secs_f32() {
             // Ordering: Relaxed; a lone value.
             self.last_good.fetch_or(UNANSWERED, Ordering::Relaxed);
             // A worker goes on with a slow page that nobody waits for, so this sample needs no second one to count.
@@ -284,7 +298,8 @@ impl Load {
                     // Ordering: Relaxed; a lone value.
                     self.last_good.store(rtt.as_millis() as u32, Ordering::Relaxed);
                 } else {
-                    self.last_good.fetch_and(!UNANSWERED, Ordering::Relaxed);
+                    self.last_good
+                        .fetch_and(!(UNANSWERED | NEVER_ANSWERED), Ordering::Relaxed);
                 }
                 self.judge(1.0, now);
                 self.observe(rtt, now, SampleEffect::Typical);
@@ -306,7 +321,8 @@ impl Load {
     #[must_use]
     pub fn last_good(&self) -> Duration {
         // Ordering: Relaxed; a lone value.
-        Duration::from_millis((self.last_good.load(Ordering::Relaxed) & !UNANSWERED).into())
+        let word = self.last_good.load(Ordering::Relaxed);
+        Duration::from_millis((word & !(UNANSWERED | NEVER_ANSWERED)).into())
     }
 
     /// Time in seconds that responses take. Unlike the estimate it does not grow with attempts that were given up, or an
@@ -315,10 +331,11 @@ impl Load {
     pub fn response_time(&self, now: Moment) -> Option<f32> {
         let estimate = self.estimate(now, f32::INFINITY)?;
         // Ordering: Relaxed; a lone value.
-        Some(match self.last_good.load(Ordering::Relaxed) & UNANSWERED {
-            0 => estimate,
-            _ => self.last_good().as_secs_f32().clamp(FLOOR, estimate),
-        })
+        match self.last_good.load(Ordering::Relaxed) & (UNANSWERED | NEVER_ANSWERED) {
+            0 => Some(estimate),
+            UNANSWERED => Some(self.last_good().as_secs_f32().clamp(FLOOR, estimate)),
+            _ => None,
+        }
     }
 
     /// Number of attempts in flight, of all workers.
@@ -554,6 +571,9 @@ const DOUBTED: u64 = 1 << 63;
 /// Bit of `last_good` that is set from an attempt that has raised the estimate without a response, until the next good one.
 const UNANSWERED: u32 = 1 << 31;
 
+/// Bit of `last_good` that is set as well if the estimate rests on nothing but such attempts.
+const NEVER_ANSWERED: u32 = 1 << 30;
+
 /// Shortest time in seconds between two requests that test a silent endpoint. It is above [`FIRST_LOOK`], so that a slow
 /// page can explain the silence first.
 const SOONEST_SAMPLE: f32 = 0.28;
@@ -673,6 +693,24 @@ mod tests {
         load.heard(at(60_600));
         load.end_ignored();
         assert_eq!((load.silence(at(90_000)), load.in_flight()), (0.0, 0));
+    }
+
+    #[test]
+    fn an_endpoint_that_has_never_responded_looks_slow_after_two_abandoned_attempts() {
+        let load = Load::new();
+        for estimate in [None, Some(0.3)] {
+            load.begin(at(1));
+            load.unheard();
+            load.end_at_least(Duration::from_millis(300), at(301));
+            assert_eq!(load.last_estimate(), estimate);
+        }
+        assert_eq!(
+            load.response_time(at(301)),
+            None,
+            "it sets no standard for a hang"
+        );
+        attempt(&load, 110, AttemptOutcome::Success, at(400));
+        assert!(load.response_time(at(510)).is_some());
     }
 
     #[test]
