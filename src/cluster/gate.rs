@@ -1,7 +1,7 @@
 //! Gate of a cluster: the places under its limits, and the queue of requests that wait for one.
 //!
 //! A `ClusterSeat` is a place at the cluster or at one of its endpoints. All workers share the counts. Dropping a seat
-//! wakes the waiter that is next by priority and time; it is not handed the place, because only the waiter knows which
+//! wakes the waiter that is next by priority, [fairness](bellwether_core::fair) and time; it is not handed the place, because only the waiter knows which
 //! endpoint can serve it. Waiting costs a lock and an allocation, but only when a limit is reached; a seat costs two
 //! atomic operations, and without a limit there is no seat.
 //!
@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use bellwether_core::Moment;
+use bellwether_core::fair::{Flow, Holders, Shares};
 use bellwether_core::line::{Line, LineLength, Spot};
 use bellwether_core::shed::Priority;
 use parking_lot::Mutex;
@@ -27,7 +28,10 @@ use bellwether_net::wheel::Wheel;
 pub struct RequestQueue {
     /// Number of waiters, so that a release without waiters does not take the lock.
     waiting: LineLength,
-    line: LazyLock<Box<Mutex<Line<Arc<QueuedRequest>>>>>,
+    line: LazyLock<Box<Mutex<Line<Waiter>>>>,
+    shares: LazyLock<Box<Shares>>,
+    /// Allocated when the first request has to wait.
+    holders: OnceLock<Box<Mutex<Holders>>>,
     /// Clock, set by the first waiter for the releases that wake others.
     clock: OnceLock<Clock>,
 }
@@ -70,6 +74,8 @@ impl LatestLimits {
     }
 }
 
+type Waiter = (Flow, Arc<QueuedRequest>);
+
 /// Notification of one waiter.
 #[derive(Debug, Default)]
 struct QueuedRequest {
@@ -83,7 +89,7 @@ impl QueuedRequest {
         self.something.notify_one();
     }
 
-    fn put_out(this: &Arc<Self>) {
+    fn put_out((_, this): Waiter) {
         // Ordering: the notification behind it publishes it.
         this.out.store(true, Ordering::Relaxed);
         this.something.notify_one();
@@ -128,6 +134,46 @@ impl RequestQueue {
         &self,
         wait_limit: QueueOptions,
         wheel: &Wheel,
+        enter: impl FnMut() -> Option<T>,
+    ) -> Result<T, QueueRejection> {
+        self.wait_fairly(Flow::default(), wait_limit, wheel, enter).await
+    }
+
+    /// Who holds the slots for which the queue waits. Whoever takes one counts it here.
+    #[doc(hidden)]
+    pub fn shares(&self) -> &Shares {
+        &self.shares
+    }
+
+    /// Takes a request that has to wait, so that the status can name who holds most of the slots.
+    #[doc(hidden)]
+    pub fn note_holders(
+        &self,
+        flow: Flow,
+        operation: (&str, &str),
+        caller: impl FnOnce() -> String,
+        now: Moment,
+    ) {
+        let mut holders = self.holders.get_or_init(Box::default).lock();
+        holders.note(self.shares.held(flow), operation, caller, now);
+    }
+
+    /// Sentences that name who holds most of the slots, if anybody does.
+    #[doc(hidden)]
+    pub fn describe_holders(&self, now: Moment) -> Option<String> {
+        self.holders.get()?.lock().describe(now)
+    }
+
+    /// Like [`RequestQueue::wait`], behind the flows that hold fewer slots. `enter` may [hold the flow back](Shares::hold_back).
+    ///
+    /// # Errors
+    /// As there.
+    #[doc(hidden)]
+    pub async fn wait_fairly<T>(
+        &self,
+        flow: Flow,
+        wait_limit: QueueOptions,
+        wheel: &Wheel,
         mut enter: impl FnMut() -> Option<T>,
     ) -> Result<T, QueueRejection> {
         self.clock.get_or_init(|| wheel.clock());
@@ -137,7 +183,7 @@ impl RequestQueue {
         {
             return Ok(entered);
         }
-        let standing = self.stand(wait_limit, now).ok_or(QueueRejection::Full)?;
+        let standing = self.stand(flow, wait_limit, now).ok_or(QueueRejection::Full)?;
         let timer = wheel.timer();
         timer.set(standing.spot.until());
         // A newcomer tries only if no waiter is before it; a waiter that was woken tries in any case.
@@ -149,6 +195,10 @@ impl RequestQueue {
         loop {
             if may_try && let Some(entered) = enter() {
                 return Ok(entered);
+            }
+            if may_try && self.shares.rank(flow).is_none() {
+                // The place that this waiter may not have is for the next one.
+                self.wake_next();
             }
             let told = standing.told.something.notified();
             let mut told = std::pin::pin!(told);
@@ -181,40 +231,54 @@ impl RequestQueue {
     fn wake_next(&self) {
         let now = self.clock.get().map_or(Moment::ZERO, Clock::now);
         let mut line = self.line.lock();
-        if let Some((_, told)) = line.next(now, |late| QueuedRequest::put_out(&late)) {
+        if let Some((_, (_, told))) = self.next(&mut line, now) {
             told.try_again();
         }
+    }
+
+    fn next<'a>(&self, line: &'a mut Line<Waiter>, now: Moment) -> Option<(Spot, &'a Waiter)> {
+        line.next_by(now, QueuedRequest::put_out, |(flow, _)| self.shares.rank(*flow))
     }
 
     /// True if all waiters have a lower priority.
     fn outranks_all(&self, priority: Priority, now: Moment) -> bool {
         let mut line = self.line.lock();
-        line.next(now, |late| QueuedRequest::put_out(&late))
+        self.next(&mut line, now)
             .is_none_or(|(spot, _)| spot.class() < priority)
     }
 
-    fn stand(&self, wait_limit: QueueOptions, now: Moment) -> Option<QueueEntry<'_>> {
+    fn stand(&self, flow: Flow, wait_limit: QueueOptions, now: Moment) -> Option<QueueEntry<'_>> {
         let told = Arc::<QueuedRequest>::default();
         let QueueOptions {
             priority,
             until,
             capacity,
         } = wait_limit;
-        let spot = self
-            .line
-            .lock()
-            .push(
-                Arc::clone(&told),
+        let mut line = self.line.lock();
+        let push = |line: &mut Line<Waiter>, waiter| {
+            line.push(
+                waiter,
                 priority,
                 until,
                 capacity as usize,
                 now,
-                |out| QueuedRequest::put_out(&out),
+                QueuedRequest::put_out,
             )
-            .ok()?;
+        };
+        let spot = match push(&mut line, (flow, Arc::clone(&told))) {
+            Ok(spot) => spot,
+            Err(_) if line.len() != capacity as usize => return None,
+            Err(waiter) => {
+                let heavier = line.displace(priority, &waiter, |(flow, _)| self.shares.rank(*flow))?;
+                QueuedRequest::put_out(heavier);
+                push(&mut line, waiter).ok()?
+            }
+        };
+        drop(line);
         self.waiting.join();
         Some(QueueEntry {
             gate: self,
+            flow,
             spot,
             told,
         })
@@ -224,6 +288,7 @@ impl RequestQueue {
 /// Position in the queue, until it is dropped.
 struct QueueEntry<'a> {
     gate: &'a RequestQueue,
+    flow: Flow,
     spot: Spot,
     told: Arc<QueuedRequest>,
 }
@@ -231,7 +296,8 @@ struct QueueEntry<'a> {
 impl QueueEntry<'_> {
     fn is_next(&self, now: Moment) -> bool {
         let mut line = self.gate.line.lock();
-        line.next(now, |late| QueuedRequest::put_out(&late))
+        self.gate
+            .next(&mut line, now)
             .is_some_and(|(spot, _)| spot == self.spot)
     }
 }
@@ -240,6 +306,8 @@ impl Drop for QueueEntry<'_> {
     fn drop(&mut self) {
         self.gate.line.lock().remove(self.spot);
         self.gate.waiting.leave();
+        // Only waiters keep a flow under review, so none may leave it held back.
+        self.gate.shares.reconsider(self.flow);
         // A notification that this waiter did not use is for the next one, and there may be room for two.
         self.gate.wake_next();
     }

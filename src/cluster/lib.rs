@@ -6,6 +6,7 @@
 
 mod accept_queue;
 pub mod active_breaker;
+mod bulkhead;
 pub mod connect;
 pub mod drill;
 pub mod endpoint;

@@ -35,6 +35,9 @@ pub struct ClusterOptions {
     pub has_written_max_requests: bool,
     /// Settings of the overload protection; none if it is off.
     pub overload: Option<crate::OverloadOptions>,
+    /// Value of `tenant`.
+    #[doc(hidden)]
+    pub tenant: Vec<bellwether_route::HashKey>,
     /// True if requests wait for a stalled primary beyond `leader.hold`, whose time limits are then defaults.
     pub waits_out_stalls: bool,
     /// True if a replica's server error is taken as a sign that the read has tried to write.

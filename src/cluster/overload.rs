@@ -59,6 +59,12 @@ impl OverloadState {
         self.leader_changed.store(now.as_nanos(), Ordering::Relaxed);
         self.queue.freed();
     }
+
+    /// Time at which the leader last changed.
+    #[doc(hidden)]
+    pub fn last_leader_change(&self) -> Moment {
+        Moment::from_nanos(self.leader_changed.load(Ordering::Relaxed))
+    }
 }
 
 /// The share of one request in the memory of a queue. Dropping it gives the share back.
@@ -78,19 +84,8 @@ impl Cluster {
     /// Asks the overload protection whether a request may be sent now.
     pub fn admit_under_overload(&self, source: Source, arrived: Moment, now: Moment) -> Admission {
         let overload = &self.state.overload;
-        let usable = self.endpoints.iter().filter(|endpoint| endpoint.is_usable());
-        // Backup endpoints get no requests, so they add no workers.
-        let first = usable.clone().map(|endpoint| endpoint.priority).min();
-        let serving = usable.filter(|endpoint| Some(endpoint.priority) == first).count();
-        let leader_changed = Moment::from_nanos(overload.leader_changed.load(Ordering::Relaxed));
-        let changed = self.last_sign_of_life().max(leader_changed);
-        (overload.protection).admit(
-            source,
-            arrived,
-            u32::try_from(serving).unwrap_or(u32::MAX),
-            changed,
-            now,
-        )
+        let changed = self.last_sign_of_life().max(overload.last_leader_change());
+        (overload.protection).admit(source, arrived, self.serving_endpoints(), changed, now)
     }
 
     /// Number of attempts that wait for a response.

@@ -24,6 +24,7 @@ pub struct ClusterState {
     pub(super) places: LazyLock<Box<Places>>,
     pub(super) unseated: Unseated,
     pub(super) gate: RequestQueue,
+    pub(super) bulkhead: LazyLock<Box<bellwether_core::bulkhead::Bulkhead>>,
     pub(super) latest_limits: super::gate::LatestLimits,
     /// Keys by which the queue was last set up.
     pub(super) written: AtomicKeys,

@@ -60,18 +60,21 @@ pub(super) fn of_listener(
     }))
 }
 
-/// Original destinations take their overload protection from `defaults.cluster`, and nothing else.
+/// Original destinations take their overload protection and their `tenant` from `defaults.cluster`, and nothing else.
 pub(super) fn destination_clusters(cx: &CompileContext<'_>) -> Arc<DestinationClusters> {
     let mut options = ClusterOptions::default();
     options.overload = match cx.document.config.defaults.cluster.as_deref() {
         Some(defaults) => super::cluster::overload(defaults, true),
-        None => Some(OverloadOptions::new(DEFAULT_QUEUE, None)),
+        None => Some(OverloadOptions::new(
+            bellwether_core::overload::DEFAULT_QUEUE,
+            None,
+        )),
     };
+    let defaults = cx.document.config.defaults.cluster.as_deref();
+    options.tenant =
+        super::cluster::hash_keys(defaults.and_then(|defaults| defaults.later().tenant.as_ref()));
     Arc::new(cx.registry.destination_clusters(options))
 }
-
-/// The default of `limits.max_queue`.
-const DEFAULT_QUEUE: u32 = 1024;
 
 fn own_addresses(config: &Config) -> Box<[Address]> {
     let listeners = config.listeners.iter().map(|(_, listener)| &listener.address);

@@ -140,6 +140,7 @@ fn options(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) 
         || cluster.limits.max_in_flight_per_endpoint.value.is_some()
         || adaptive.is_some_and(|adaptive| adaptive.mode.value.enforces());
     options.overload = overload(cluster, !has_own_limit);
+    options.tenant = hash_keys(cluster.later().tenant.as_ref());
     if let Some(leader) = &cluster.leader.value {
         options.waits_out_stalls = (leader.hold.value.as_ref())
             .is_some_and(|hold| !hold.max_wait.is_written() && !hold.max_failover.is_written());
@@ -152,9 +153,13 @@ fn options(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) 
 /// Settings of the overload protection, or none if it is off.
 pub(super) fn overload(cluster: &written::Cluster, is_on_by_default: bool) -> Option<OverloadOptions> {
     let explicit = cluster.later().overload_protection.as_ref();
-    let timeout = &cluster.limits.queue_timeout;
+    let (queue, timeout) = (&cluster.limits.max_queue, &cluster.limits.queue_timeout);
     let options = OverloadOptions::new(
-        cluster.limits.max_queue.value,
+        if queue.is_written() {
+            queue.value
+        } else {
+            bellwether_core::overload::DEFAULT_QUEUE
+        },
         timeout.is_written().then_some(timeout.value),
     );
     explicit

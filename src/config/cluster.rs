@@ -112,8 +112,10 @@ object! {
         replicate: Sp<Option<Arc<Replicate>>> = "off";
     }
     later LaterCluster in resolvers {
-        /// When most clients give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time.
+        /// When all clients of an operation give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time.
         overload_protection: Option<Sp<bool>> = none as "true, unless the cluster has a `max_in_flight`, a `max_in_flight_per_endpoint` or an enforced `adaptive_concurrency`";
+        /// The request attribute that names the caller, such as `header:x-tenant`, so that [queues](overload.md#share-the-service-between-callers) can give each caller a fair share. Of a list, the first attribute that the request has counts. Without one, the caller is the client's mesh identity or address.
+        tenant: Option<Sp<Many<HashKey>>> = none;
     }
 }
 
@@ -438,8 +440,8 @@ object! {
         /// The maximum number of concurrent requests to each endpoint.
         max_in_flight_per_endpoint: Sp<Option<u32>> = "off" in (1, u32::MAX);
         /// The maximum number of requests that can wait in the queue. Further requests get 503.
-        max_queue: Sp<u32> = "1024" in (0, 1_000_000);
-        /// How long a request may wait in the queue before it gets 503. Unless you set this explicitly, a request waits for at most a quarter of its remaining time, and a persistent queue serves the newest requests first.
+        max_queue: Sp<u32> = "1024" as "1024, and 65536 for the automatic overload protection" in (0, 1_000_000);
+        /// How long a request may wait in the queue before it gets 503. Unless you set this explicitly, a slow operation may wait twice as long as it normally takes, no request waits for more than a quarter of its remaining time, and the queue is fair rather than in order of arrival.
         queue_timeout: Sp<Duration> = "1s";
     }
 }

@@ -14,7 +14,8 @@
 //!   small.
 //! * [`balance`] picks endpoints. [`turn`] applies the time limits of an exchange.
 //! * [`limit`], [`adaptive`], [`shed`] and [`rate`] make requests wait or refuse them, and [`breaker`] stops requests to
-//!   a failing service. [`overload`] limits the requests to a service that has more than it can answer in time.
+//!   a failing service. [`overload`] limits the requests to a service that has more than it can answer in time. `fair` and
+//!   `bulkhead` keep one operation or caller from taking all slots of a limit.
 //! * [`retry`] decides whether a request is sent again, with [`backoff`] and [`budget`]; [`hedge`] when a copy is sent;
 //!   [`idle`] when a connection is too old for it.
 //! * [`arbiter`] decides which endpoints may be picked, from the opinions of [`health`], [`heartbeat`] and [`phi`], and
@@ -35,9 +36,13 @@ pub mod blame;
 pub mod breaker;
 pub mod buckets;
 pub mod budget;
+#[doc(hidden)]
+pub mod bulkhead;
 pub mod copies;
 pub mod deadline;
 pub mod ejection;
+#[doc(hidden)]
+pub mod fair;
 pub mod flow;
 pub mod group;
 pub mod hang;

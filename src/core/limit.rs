@@ -391,6 +391,49 @@ impl<T> Queue<T> {
         Some((ticket, &waiting.handle))
     }
 
+    /// The request with the lowest rank and, among equals, the one that [`Queue::front`] prefers. One without a rank is passed
+    /// over. If the order of arrival has to be kept, all ranks are equal.
+    pub(crate) fn front_by(
+        &mut self,
+        now: Moment,
+        late: impl FnMut(T),
+        rank: impl Fn(&T) -> Option<u32>,
+    ) -> Option<(Ticket, &T)> {
+        let standing = self.is_standing(now);
+        self.drop_late(standing, now, late);
+        let len = self.waiting.len();
+        let mut best: Option<(u32, &WaitingRequest<T>)> = None;
+        for step in 0..len.min(MOST_RANKED) {
+            let waiting = &self.waiting[if standing { len - 1 - step } else { step }];
+            if let Some(rank) = rank(&waiting.handle).filter(|_| waiting.until > now)
+                && best.is_none_or(|(lowest, _)| rank < lowest)
+            {
+                best = Some((rank, waiting));
+                if self.is_fifo || rank == 0 {
+                    break;
+                }
+            }
+        }
+        best.map(|(_, waiting)| {
+            let (number, until) = (waiting.ticket, waiting.until);
+            (Ticket { number, until }, &waiting.handle)
+        })
+    }
+
+    /// Removes the oldest of the requests with the highest rank, if that is above `rank_of_newcomer`.
+    pub(crate) fn remove_highest(&mut self, rank_of_newcomer: u32, rank: impl Fn(&T) -> u32) -> Option<T> {
+        let ranks = self
+            .waiting
+            .iter()
+            .take(MOST_RANKED)
+            .map(|waiting| rank(&waiting.handle));
+        let (index, highest) = ranks
+            .enumerate()
+            .min_by_key(|(_, rank)| std::cmp::Reverse(*rank))?;
+        let removed = (highest > rank_of_newcomer && !self.is_fifo).then(|| self.waiting.remove(index));
+        Some(removed??.handle)
+    }
+
     /// Removes the next request to be served, as long as its time is over.
     fn drop_late(&mut self, standing: bool, now: Moment, mut late: impl FnMut(T)) {
         let is_late = |waiting: &mut WaitingRequest<T>| waiting.until <= now;
@@ -441,6 +484,9 @@ impl<T> Default for Queue<T> {
 
 /// Time without an empty moment after which a queue stands, that is, no longer buffers a burst.
 pub const STANDING: Duration = Duration::from_millis(100);
+
+/// Number of waiting requests whose ranks are compared, so that a very long queue costs no more than an ordinary one.
+const MOST_RANKED: usize = 1024;
 
 /// CoDel's target delay. A [`Queue`] does not shorten waits to it.
 pub const TARGET: Duration = Duration::from_millis(5);

@@ -166,6 +166,28 @@ impl<T> Line<T> {
         None
     }
 
+    /// Like [`Line::next`], but within a class the lowest [rank](crate::fair::Shares::rank) goes first.
+    #[doc(hidden)]
+    pub fn next_by(
+        &mut self,
+        now: Moment,
+        mut late: impl FnMut(T),
+        rank: impl Fn(&T) -> Option<u32>,
+    ) -> Option<(Spot, &T)> {
+        let mut classes = Priority::ALL.into_iter().zip(&mut self.classes).rev();
+        classes.find_map(|(class, queue)| {
+            let (ticket, handle) = queue.front_by(now, &mut late, &rank)?;
+            Some((Spot { class, ticket }, handle))
+        })
+    }
+
+    /// Makes room in a full line for `newcomer`, by removing a request of its class that has a higher rank.
+    #[doc(hidden)]
+    pub fn displace(&mut self, class: Priority, newcomer: &T, rank: impl Fn(&T) -> Option<u32>) -> Option<T> {
+        let rank = |handle: &T| rank(handle).unwrap_or(u32::MAX);
+        self.classes[class as usize].remove_highest(rank(newcomer), rank)
+    }
+
     /// Removes a request; `None` if its time was over before.
     pub fn remove(&mut self, spot: Spot) -> Option<T> {
         self.classes[spot.class as usize].remove(spot.ticket)

@@ -6,8 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_core::fair::Flow;
 use bellwether_core::group::Operation;
 use bellwether_core::limit::{RequestClass, wait_until};
+use bellwether_core::overload::Source;
 use bellwether_core::shed::{OverloadLevel, Priority};
 use bellwether_core::written::Key;
 use bellwether_core::{Deadline, Mode, Moment, Reason};
@@ -22,6 +24,9 @@ pub(crate) type Entry = Result<(Option<ClusterSeat>, Picked), NoPick>;
 
 /// Interval at which a waiter looks for new endpoints.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
+
+/// Longest time for which a slow operation may wait by default.
+const LONGEST_DEFAULT_WAIT: Duration = Duration::from_secs(15);
 
 /// Checks that the process can afford more work of this priority.
 #[inline]
@@ -67,6 +72,8 @@ pub(crate) struct Admission<'a> {
     pub(crate) operation: Operation,
     /// Endpoint to which the client is bound, and which it gets unless that is out.
     pub(crate) named: Option<usize>,
+    /// The operation and the caller of an HTTP request, if a limit is near.
+    pub(crate) source: Option<Source>,
 }
 
 impl Admission<'_> {
@@ -81,7 +88,25 @@ impl Admission<'_> {
             cluster.metrics.would_reject(self.worker.id);
         }
         // Those that wait are not overtaken.
-        (cluster.state.gate().waiting() == 0).then(|| self.try_places())?
+        (cluster.state.gate().waiting() == 0 && !self.is_held_back()).then(|| self.try_places())?
+    }
+
+    /// True if the operation may not have another slot, because other operations need them.
+    fn is_held_back(&self) -> bool {
+        let now = self.worker.tools.wheel.recent();
+        (self.source).is_some_and(|source| self.cluster.holds_back(source.page(), now))
+    }
+
+    fn flow(&self) -> Flow {
+        self.source.map(Source::flow).unwrap_or_default()
+    }
+
+    /// The default time in the queue. The clients of a slow operation expect to wait, and its slots become free only rarely.
+    fn default_wait(&self) -> Duration {
+        let source = self.source.filter(|_| self.cluster.is_bounded());
+        let usual = source.and_then(|source| self.cluster.state.bulkhead().usual_time(source.page()));
+        let slow = usual.map_or(Duration::ZERO, |usual| LONGEST_DEFAULT_WAIT.min(2 * usual));
+        self.cluster.settings.queue_timeout.max(slow)
     }
 
     /// True if the cluster has a queue, and the process can afford to use it.
@@ -102,7 +127,7 @@ impl Admission<'_> {
         let longest = cluster.settings.queue_timeout;
         let until = match cluster.written().has(Key::QueueTimeout) {
             true => since.plus(deadline.left(since).map_or(longest, |left| left.min(longest))),
-            false => wait_until(longest, deadline, since),
+            false => wait_until(self.default_wait(), deadline, since),
         };
         let options = QueueOptions {
             priority: ask.priority,
@@ -110,7 +135,12 @@ impl Admission<'_> {
             capacity: cluster.settings.max_queue,
         };
         let _queued = Queued::new(cluster, worker, since);
-        let waiting = cluster.state.gate().wait(options, wheel, || match self.later() {
+        let gate = cluster.state.gate();
+        let waiting = gate.wait_fairly(self.flow(), options, wheel, || match self.later() {
+            _ if self.is_held_back() => {
+                gate.shares().hold_back(self.flow());
+                None
+            }
             Some(later) => Some((self.try_places_in(&later)?, Some(later))),
             None => Some((self.try_places()?, None)),
         });
@@ -132,7 +162,8 @@ impl Admission<'_> {
         present.filter(|present| may_follow && present.has_other_endpoints_than(self.cluster))
     }
 
-    /// Wakes the queue when the endpoints change or a request without a seat may have ended, because no place is released then.
+    /// Wakes the queue when the endpoints change, a request without a seat may have ended, or an operation that was held back may have
+    /// a slot again, because no place is released then.
     async fn announce_new_endpoints(&self) -> std::convert::Infallible {
         let (wheel, mut known) = (&self.worker.tools.wheel, None);
         loop {
@@ -140,6 +171,7 @@ impl Admission<'_> {
             let later = self.later();
             if later.as_ref().map(Arc::as_ptr) != known.as_ref().map(Arc::as_ptr)
                 || self.cluster.has_unseated()
+                || self.cluster.state.gate().shares().reconsider(self.flow())
             {
                 self.cluster.state.gate().freed();
             }
@@ -179,6 +211,7 @@ impl Admission<'_> {
             ask,
             operation,
             named,
+            ..
         } = *self;
         let now = worker.tools.wheel.recent();
         named

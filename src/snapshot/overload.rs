@@ -77,11 +77,9 @@ impl Snapshot {
                 queued: cluster.state.overload.queue.waiting(),
             }));
         }
-        // All listeners share the states and the options.
-        let mut listeners = self.listeners.iter();
-        let destinations = listeners.find_map(|listener| listener.options().destination_clusters.as_ref());
-        if let Some(destinations) =
-            destinations.filter(|destinations| destinations.options.overload.is_some())
+        if let Some(destinations) = self
+            .destinations()
+            .filter(|destinations| destinations.options.overload.is_some())
         {
             for (address, state) in &*destinations.states.0.lock() {
                 found.extend(state.overload.protection.report(now).map(|report| Overloaded {
@@ -93,5 +91,36 @@ impl Snapshot {
             }
         }
         found
+    }
+
+    /// The states of these clusters and of all original destinations, each with the name of its cluster and of its service.
+    #[doc(hidden)]
+    pub fn services_among<'a>(
+        &'a self,
+        clusters: impl IntoIterator<Item = &'a Arc<Cluster>>,
+    ) -> Vec<(&'a str, String, Arc<ClusterState>)> {
+        let clusters = clusters.into_iter();
+        let mut found: Vec<_> = clusters
+            .map(|cluster| {
+                (
+                    &*cluster.name,
+                    cluster.name.to_string(),
+                    Arc::clone(&cluster.state),
+                )
+            })
+            .collect();
+        if let Some(destinations) = self.destinations() {
+            let states = destinations.states.0.lock();
+            found.extend(
+                (states.iter()).map(|(address, state)| (PASSED, address.to_string(), Arc::clone(state))),
+            );
+        }
+        found
+    }
+
+    /// All listeners share the states and the options.
+    fn destinations(&self) -> Option<&DestinationClusters> {
+        let mut listeners = self.listeners.iter();
+        listeners.find_map(|listener| listener.options().destination_clusters.as_deref())
     }
 }

@@ -286,6 +286,7 @@ pub enum RetryMethods {
 pub struct RouteState {
     places: LazyLock<Box<Places>>,
     unseated: Unseated,
+    bulkhead: LazyLock<Box<bellwether_core::bulkhead::Bulkhead>>,
     /// Circuit breakers of the route.
     pub breakers: BreakerPair,
     /// Budget for refusing requests because their deadline has expired.
@@ -310,6 +311,12 @@ pub const EXPIRED: budget::BudgetSettings = budget::BudgetSettings {
 };
 
 impl RouteState {
+    /// The requests that wait for their responses under the route's `max_in_flight`.
+    #[doc(hidden)]
+    pub fn bulkhead(&self) -> &bellwether_core::bulkhead::Bulkhead {
+        &self.bulkhead
+    }
+
     /// Harm that its clients have met lately.
     pub const fn harm(&self) -> &RecentHarm {
         &self.harm

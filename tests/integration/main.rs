@@ -26,6 +26,7 @@ mod balancing;
 mod blame;
 mod breaker;
 mod broken;
+mod bulkheads;
 mod capture;
 mod claims;
 mod commands;

@@ -94,10 +94,14 @@ async fn after_abandoned_requests(route: &str, cluster: &str) -> (Server, Proxy)
     })
     .await;
     sleep(PATIENCE / 2).await;
+    let last = clients.pop();
     for client in clients {
         drop(client);
         sleep(Duration::from_millis(75)).await;
     }
+    // A request is sent anyway once it has waited longer than any of these clients, which must not happen during a test.
+    sleep(2 * PATIENCE).await;
+    drop(last);
     eventually("all clients have left", || proxy.access_log().len() == 48).await;
     (server, proxy)
 }
@@ -244,6 +248,56 @@ async fn a_request_that_waits_for_a_silent_service_times_out_as_it_would_there()
         }
     }
     assert!(unsent > 0);
+}
+
+#[tokio::test]
+async fn status_names_an_operation_whose_clients_all_give_up() {
+    let server = Server::start();
+    let proxy = proxy(&with(
+        "",
+        "    overload_protection: off\n",
+        &[server.upstream.address()],
+    ))
+    .await;
+    for _ in 0..3 {
+        assert_eq!(get(proxy.web(), "/items/1").await.status, 200);
+    }
+    server.is_frozen.send_replace(true);
+    let _flood = flood(proxy.web(), "/items/2");
+    eventually_async("the status names the operation", || async {
+        assert_eq!(get(proxy.web(), "/static").await.status, 200);
+        let overview: Value = proxy.admin_get("/api/v1/overview").await.json();
+        let title = &overview["problems"]["operation_abandoned/app"]["title"];
+        title == "Clients of app are giving up on GET /items/{id}"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn status_sees_a_growing_queue_and_prints_the_limit() {
+    let server = Server::start();
+    let proxy = proxy(&with("", "", &[server.upstream.address()])).await;
+    for _ in 0..12 {
+        assert_eq!(get(proxy.web(), "/items").await.status, 200);
+    }
+    let (address, mut browsers) = (proxy.web(), JoinSet::new());
+    browsers.spawn(async move {
+        let mut waiting = JoinSet::new();
+        for _ in 0..1000 {
+            waiting.spawn(get(address, "/items"));
+            sleep(WORK / 2).await;
+        }
+    });
+    eventually_async("the status has the limit", || async {
+        let overview: Value = proxy.admin_get("/api/v1/overview").await.json();
+        let advice = overview["problems"]["queue_growing/app"]["you"].as_str();
+        advice.is_some_and(|advice| advice.contains("`limits: { max_in_flight_per_endpoint: 1 }`"))
+    })
+    .await;
+    assert!(
+        !proxy.metrics().await.has("bellwether_upstream_overloaded"),
+        "it only reports"
+    );
 }
 
 #[tokio::test]

@@ -11,6 +11,7 @@ mod harm;
 mod members;
 pub(super) mod monitor;
 mod notices;
+mod overload;
 pub(super) mod overview;
 mod protections;
 mod routes;

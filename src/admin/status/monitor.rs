@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::status::{Impact, JournalLine, StatusFacts, add_overload, judge, judge_by_clients};
+use bellwether_core::status::{Impact, JournalLine, StatusFacts, judge, judge_by_clients};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
@@ -78,18 +78,7 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     findings.extend(notices::of_log(snapshot));
     findings.extend(notices::of_access_files(context));
     findings.extend(harm::findings(&agenda, now));
-    for service in snapshot.overloaded_among(agenda.clusters(), now) {
-        let name = service
-            .destination
-            .map_or_else(|| service.cluster.to_string(), |address| address.to_string());
-        add_overload(
-            &mut findings,
-            &service.cluster,
-            &name,
-            &service.report,
-            service.queued,
-        );
-    }
+    super::overload::add_to(&mut findings, &agenda, now);
     judge_by_clients(&mut findings);
     drills::add_to(&mut findings, context);
     let lines = state.journal.observe(findings, &facts.routes, now);

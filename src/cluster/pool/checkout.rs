@@ -194,7 +194,7 @@ impl Pool {
         let worker = self.owner.worker;
         let wheel = &self.owner.tools.wheel;
         let started = wheel.now();
-        guard.set_unanswered(true);
+        guard.await_answer(started);
         let opened = connect::open(cluster, endpoint, client, self.speaks, &self.owner.tools, worker).await;
         let result = opened
             .as_ref()

@@ -160,15 +160,17 @@ impl OpenConnection {
         self.is_unanswered
     }
 
+    /// Counts the connection as one that has had no response since `now`.
+    pub(super) fn await_answer(&mut self, now: Moment) {
+        if !std::mem::replace(&mut self.is_unanswered, true) {
+            self.endpoint.connections.unanswered.add(now);
+        }
+    }
+
     #[inline]
-    pub(super) fn set_unanswered(&mut self, is_unanswered: bool) {
-        match (
-            std::mem::replace(&mut self.is_unanswered, is_unanswered),
-            is_unanswered,
-        ) {
-            (false, true) => self.endpoint.connections.unanswered.add(),
-            (true, false) => self.endpoint.connections.unanswered.remove(),
-            _ => {}
+    pub(super) fn end_unanswered(&mut self) {
+        if std::mem::take(&mut self.is_unanswered) {
+            self.endpoint.connections.unanswered.remove();
         }
     }
 }
@@ -176,7 +178,7 @@ impl OpenConnection {
 impl Drop for OpenConnection {
     fn drop(&mut self) {
         self.release_place();
-        self.set_unanswered(false);
+        self.end_unanswered();
         self.count_streams(1);
         self.endpoint.connections.open.fetch_sub(1, Ordering::SeqCst);
         self.endpoint.connections.queue.wake();

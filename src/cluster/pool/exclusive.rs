@@ -221,7 +221,7 @@ impl PoolTicket {
     #[inline]
     pub(crate) fn record_response(&mut self, answer: Result<&ReceivedHead, &ExchangeError>) {
         if self.guard.is_unanswered() {
-            self.guard.set_unanswered(false);
+            self.guard.end_unanswered();
             self.guard.endpoint.http2.record_http1(answer);
         }
     }

@@ -104,7 +104,7 @@ impl Multiplexed {
     fn new(connection: Http2Connection, mut guard: OpenConnection, most_exchanges: u32, now: Moment) -> Self {
         guard.reason = CloseReason::Goaway;
         guard.worker = WorkerId::CONTROL;
-        guard.set_unanswered(false);
+        guard.end_unanswered();
         Self {
             connection,
             trust: guard.trust.take(),

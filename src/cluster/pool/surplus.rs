@@ -2,12 +2,16 @@
 //!
 //! Every connection returns to its pool, so a steady load opens none. But at servers such as Apache with `prefork` an idle
 //! connection holds a process, while new ones wait in the accept queue. So only [`KEPT`] of an endpoint stay until their timeout.
-//! The surplus is closed after [`LINGER`], and at once to make way for each new connection that has had no response.
+//! The surplus is closed after [`LINGER`], and at once to make way for each new connection that has had no response. A server
+//! may have fewer processes than that, so any idle connection makes way once new ones have been passed over for unusually long.
 
+use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bellwether_core::Moment;
+use bellwether_core::blame::FIRST_LOOK;
 use parking_lot::Mutex;
 
 use super::{OpenConnection, Pool};
@@ -20,36 +24,55 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// New connections to an endpoint that have had no response. Those without a request count too: they stand in the same accept queue.
 #[derive(Debug, Default)]
-pub(super) struct Unanswered(Mutex<Counts>);
+pub(super) struct Unanswered {
+    counts: Mutex<Counts>,
+    /// Tells without the lock whether any is unaided. Ordering: Relaxed; a hint.
+    any_unaided: AtomicBool,
+}
 
 #[derive(Debug, Default)]
 struct Counts {
-    all: u32,
-    /// Those for which no idle connection has been closed. One each is enough, so a slow response does not empty the pool.
-    unaided: u32,
+    all: usize,
+    /// The start of those for which no idle connection has been closed, the oldest first. One each is enough, so a slow response
+    /// does not empty the pool.
+    unaided: VecDeque<Moment>,
 }
 
 impl Unanswered {
     #[cold]
-    pub(super) fn add(&self) {
-        let mut counts = self.0.lock();
-        counts.all += 1;
-        counts.unaided += 1;
+    pub(super) fn add(&self, now: Moment) {
+        self.change(|counts| {
+            counts.all += 1;
+            counts.unaided.push_back(now);
+        });
     }
 
     #[cold]
     pub(super) fn remove(&self) {
-        let mut counts = self.0.lock();
-        counts.all -= 1;
-        counts.unaided = counts.unaided.min(counts.all);
+        self.change(|counts| {
+            counts.all -= 1;
+            // A server accepts its connections in order.
+            if counts.unaided.len() > counts.all {
+                counts.unaided.pop_front();
+            }
+        });
     }
 
-    /// True if the caller is to close an idle connection.
-    fn make_way(&self) -> bool {
-        let mut counts = self.0.lock();
-        let is_needed = counts.unaided > 0;
-        counts.unaided -= u32::from(is_needed);
-        is_needed
+    /// True if the caller is to close an idle connection, for a new one that was opened before `opened`.
+    fn make_way(&self, opened: Moment) -> bool {
+        self.change(|counts| counts.unaided.pop_front_if(|since| *since < opened).is_some())
+    }
+
+    fn is_any_unaided(&self) -> bool {
+        self.any_unaided.load(Ordering::Relaxed)
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Counts) -> T) -> T {
+        let mut counts = self.counts.lock();
+        let result = change(&mut counts);
+        self.any_unaided
+            .store(!counts.unaided.is_empty(), Ordering::Relaxed);
+        result
     }
 }
 
@@ -57,13 +80,19 @@ impl Pool {
     /// Starts to watch for a surplus, if there can be one. A login ends with its connection, so that is never surplus.
     #[inline]
     pub(super) fn trim_soon(self: &Rc<Self>) {
-        if self.may_have_surplus() && !self.trimming.replace(true) {
+        if self.may_trim() && !self.trimming.replace(true) {
             self.spawn_trimming();
         }
     }
 
     pub(super) fn may_have_surplus(&self) -> bool {
-        self.endpoint.connections.open() as usize > KEPT
+        self.endpoint.connections.open() as usize > KEPT && self.may_trim()
+    }
+
+    #[inline]
+    fn may_trim(&self) -> bool {
+        let connections = &self.endpoint.connections;
+        (connections.open() as usize > KEPT || connections.unanswered.is_any_unaided())
             && self.idle_limit().is_none()
             && self.owner.login.is_none()
     }
@@ -77,7 +106,7 @@ impl Pool {
             loop {
                 wheel.sleep_until(wheel.now().plus(PAUSE)).await;
                 let Some(pool) = pool.upgrade() else { return };
-                if !(pool.may_have_surplus() && pool.trim(wheel.now())) {
+                if !(pool.may_trim() && pool.trim(wheel.now())) {
                     return pool.trimming.set(false);
                 }
             }
@@ -87,14 +116,22 @@ impl Pool {
     /// True if a connection that has been idle for this long is not surplus, or is not due to be closed yet.
     pub(super) fn outlasts_trimming(&self, guard: &mut OpenConnection, idle: Duration) -> bool {
         let unanswered = &self.endpoint.connections.unanswered;
-        idle < PAUSE || guard.keep(KEPT) || (idle < LINGER && !unanswered.make_way())
+        idle < PAUSE || guard.keep(KEPT) || (idle < LINGER && !unanswered.make_way(Moment::FAR_FUTURE))
     }
 
     /// Closes the surplus that is due. True if more can become due.
     fn trim(&self, now: Moment) -> bool {
+        let unanswered = &self.endpoint.connections.unanswered;
+        // A connection that is idle has been served, while one that was opened this long ago has not.
+        let overdue = now.minus(FIRST_LOOK.max(2 * self.endpoint.load.last_good()));
+        let has_surplus = self.may_have_surplus();
         self.idle.with(|idle| {
-            idle.retain_mut(|entry| self.outlasts_trimming(&mut entry.guard, now.since(entry.since)));
-            idle.iter().any(|entry| !entry.guard.is_kept())
+            idle.retain_mut(|entry| {
+                !unanswered.make_way(overdue)
+                    && (!has_surplus || self.outlasts_trimming(&mut entry.guard, now.since(entry.since)))
+            });
+            idle.iter()
+                .any(|entry| unanswered.is_any_unaided() || (has_surplus && !entry.guard.is_kept()))
         })
     }
 }

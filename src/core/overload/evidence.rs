@@ -1,221 +1,114 @@
-//! Decides whether a service is overloaded, from the requests that clients have given up.
+//! Decides whether there is nothing left to lose, from the requests that clients have given up.
 //!
 //! Clients also give up on healthy services: they cancel searches, leave long polls, and lose patience with slow reports. So an
-//! abandoned request counts only if it waited unusually long behind unusually many others. And such requests show an overload
-//! only if they are the clear majority, and if they have left the server enough work to keep the next clients waiting too long.
+//! abandoned request counts only if it waited unusually long behind unusually many others. And it does not count if a later request
+//! for the same operation has been answered, because a queue would have delayed that one too.
 
 use std::time::Duration;
 
-use super::limit::target_latency;
-use super::normal::{Normal, Normals};
-use super::{AttemptEnd, Sent, Source};
-use crate::blame::{FIRST_LOOK, is_far_longer, was_patient};
+use super::Sent;
+use super::normal::Normal;
 use crate::moment::Moment;
-use crate::pages::Page;
 
-/// Number of wasted requests that one prompt response outweighs. It shows a free worker, unless the server lets
-/// some requests jump its queue.
-const PROMPT_WEIGHT: u32 = 2;
-/// Number of standard deviations by which wasted requests have to be the majority. If all are wasted, that takes 13 requests.
-const CERTAINTY: f32 = 3.5;
+/// Number of requests that have to be wasted in a row.
+const IN_A_ROW: u32 = 13;
 /// Time without a wasted request after which the evidence is forgotten.
-const STALE: Duration = Duration::from_secs(10);
-/// Time for which responses that stop without first getting slower are watched, to see whether others still get theirs.
-const WATCH: Duration = Duration::from_secs(2);
-/// Number of operations, or of clients, that are limited individually. Beyond that, the limit applies to all of them.
-const FEW: usize = 4;
+pub(super) const STALE: Duration = Duration::from_secs(10);
+/// Time for which the operations are watched, to see whether more patient clients still get their responses.
+const WATCH: Duration = Duration::from_secs(1);
 
 /// An attempt that was given up.
 pub(super) struct Wasted {
     pub(super) sent: Sent,
-    pub(super) source: Source,
     pub(super) waited: Duration,
     /// Number of attempts that began while it waited.
     pub(super) newer: u32,
-    /// Number of older attempts whose clients still wait.
-    pub(super) more_patient: u32,
 }
 
 impl Wasted {
-    /// True if a queue at the service is the likely reason why the request got no response.
-    pub(super) fn is_evidence(&self, end: AttemptEnd, normals: &mut Normals, now: Moment) -> bool {
-        let known = normals.of(self.source.page).copied();
-        let normal = known.unwrap_or(*normals.of_service());
-        let is_late = was_patient(self.waited, known.and_then(|known| known.time()))
-            // A short deadline is meant seriously, unlike a quick disconnect.
-            || (end == AttemptEnd::TimedOut && is_far_longer(self.waited, normal.time()));
-        if is_late || self.waited >= FIRST_LOOK {
-            normals.remember(self.source.page, now).abandoned = Some(now);
-        }
-        // An operation that is abandoned again and again, and has never been answered, is a long poll or a slow report. One that
-        // is seen for the first time is more likely another article or product, so it is judged like the rest of the service.
-        is_late && normal.time().is_some_and(|time| self.waited > time) && !normal.copes_with(self.sent.ahead)
+    /// Requests per second that were sent while it waited.
+    pub(super) fn sent_per_second(&self) -> f32 {
+        self.newer as f32 / self.waited.as_secs_f32()
     }
 }
 
-/// A few values, or all.
-#[derive(Debug, Clone)]
-enum Few<T> {
-    These(Vec<T>),
-    All,
+/// How long clients have waited before they gave up.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Patience {
+    clients: u32,
+    pub(super) mean: Duration,
+    pub(super) longest: Duration,
 }
 
-impl<T: PartialEq + Copy> Few<T> {
-    fn contains(&self, value: T) -> bool {
-        match self {
-            Self::These(values) => values.contains(&value),
-            Self::All => true,
-        }
+impl Patience {
+    pub(super) fn add(&mut self, waited: Duration) {
+        self.clients = self.clients.saturating_add(1);
+        self.mean = self.mean - self.mean / self.clients + waited / self.clients;
+        self.longest = self.longest.max(waited);
     }
 
-    fn insert(&mut self, value: T) {
-        match self {
-            Self::These(values) if values.contains(&value) => {}
-            Self::These(values) if values.len() < FEW => values.push(value),
-            Self::These(_) | Self::All => *self = Self::All,
-        }
+    /// True if only an unusually patient client waits this long.
+    pub(super) fn is_exceeded_by(self, took: Duration) -> bool {
+        took > self.mean + self.mean / 20
     }
 
-    fn extend(&mut self, other: &Self) {
-        match other {
-            Self::These(values) => values.iter().for_each(|value| self.insert(*value)),
-            Self::All => *self = Self::All,
-        }
+    /// True if none of the clients that gave up has waited this long.
+    pub(super) fn is_outlasted_by(self, waited: Duration) -> bool {
+        waited > self.longest + self.longest / 20
     }
 }
 
-/// The requests to which a limit applies. While only a few clients or operations fail, all others pass it, so that one client
-/// cannot throttle a healthy service by abandoning its requests.
-#[derive(Debug, Clone)]
-pub(super) struct Scope {
-    pages: Few<Page>,
-    clients: Few<u128>,
-}
-
-impl Scope {
-    pub(super) fn contains(&self, source: Source) -> bool {
-        self.pages.contains(source.page) && self.clients.contains(source.client)
-    }
-
-    pub(super) fn contains_client(&self, source: Source) -> bool {
-        self.clients.contains(source.client)
-    }
-
-    /// True if so few addresses are concerned that a single program behind them could be the cause.
-    pub(super) const fn has_few_clients(&self) -> bool {
-        matches!(self.clients, Few::These(_))
-    }
-
-    pub(super) fn extend(&mut self, other: &Self) {
-        self.pages.extend(&other.pages);
-        self.clients.extend(&other.clients);
-    }
-}
-
-/// What is known about an overload when it is found.
-pub(super) struct Overload {
-    pub(super) scope: Scope,
-    /// Time after which clients give up.
-    pub(super) patience: Duration,
-    /// Normal response time.
-    pub(super) normal: Duration,
-    /// Number of requests that the service would have at once, if it answered them all at normal speed.
-    pub(super) demand: f32,
-    /// True if responses got slower before they stopped, which they do not when a service hangs.
-    pub(super) has_slowed: bool,
-}
-
-/// The results of the requests since wasted ones became the majority.
+/// The requests that were wasted since their operations were last served.
 #[derive(Debug)]
 pub(super) struct Evidence {
-    wasted: u32,
-    /// Responses that came late, but still found their client.
-    late: u32,
-    prompt: u32,
-    /// Sum of the waits of the wasted requests.
-    waited: Duration,
-    /// [`Wasted::more_patient`] at the start, which includes the long polls that were open.
-    more_patient: u32,
-    scope: Scope,
+    patience: Patience,
+    /// Their number, less two for each response that a more patient client has got.
+    lead: u32,
     first: Moment,
     last: Moment,
 }
 
 impl Evidence {
-    pub(super) const fn new(first: &Wasted, now: Moment) -> Self {
+    pub(super) fn new(now: Moment) -> Self {
         Self {
-            wasted: 0,
-            late: 0,
-            prompt: 0,
-            waited: Duration::ZERO,
-            more_patient: first.more_patient,
-            scope: Scope {
-                pages: Few::These(Vec::new()),
-                clients: Few::These(Vec::new()),
-            },
+            patience: Patience::default(),
+            lead: 0,
             first: now,
             last: now,
         }
     }
 
     pub(super) fn add(&mut self, wasted: &Wasted, now: Moment) {
-        self.wasted = self.wasted.saturating_add(1);
-        self.waited = self.waited.saturating_add(wasted.waited);
-        self.scope.pages.insert(wasted.source.page);
-        self.scope.clients.insert(wasted.source.client);
+        self.patience.add(wasted.waited);
+        self.lead = self.lead.saturating_add(1);
         self.last = now;
     }
 
-    /// Takes a response. True if it has overtaken wasted requests for the same operation from the same address.
-    pub(super) fn answered(&mut self, source: Source, took: Duration, normal: Option<Duration>) -> bool {
-        let patience = self.patience();
-        // The normal time of the whole service may be that of slower operations, and then says nothing about these requests.
-        let normal = normal.unwrap_or_default().min(patience / 2);
-        let is_prompt = took <= target_latency(normal, patience);
-        match is_prompt {
-            true => self.prompt = self.prompt.saturating_add(1),
-            false => self.late = self.late.saturating_add(1),
-        }
-        is_prompt && self.scope.contains(source)
-    }
-
-    /// True if the wasted requests are no longer the majority.
-    pub(super) fn is_refuted(&self) -> bool {
-        self.lead() <= 0.0
+    /// Takes a response that came too late for most clients. One that is no slower than those before it speaks against a queue.
+    pub(super) fn answered_late(&mut self, is_slower: bool) {
+        self.lead = if is_slower { self.lead.saturating_sub(2) } else { 0 };
     }
 
     pub(super) fn is_stale(&self, now: Moment) -> bool {
         now.since(self.last) > STALE
     }
 
-    /// The overload, if the evidence suffices after the request `last`.
-    pub(super) fn conclude(&self, last: &Wasted, normals: &Normals) -> Option<Overload> {
-        // Impatient clients are the first to be heard of when a service gets slower. The others count although they still wait.
-        let still_waiting = last.more_patient.saturating_sub(self.more_patient) as f32;
-        let all = self.wasted as f32 + self.late as f32 + self.prompt as f32 + still_waiting;
-        let is_majority = self.lead() - still_waiting >= CERTAINTY * all.sqrt();
-
-        let behaviour = normals.of(last.source.page).filter(|page| page.time().is_some());
-        let behaviour: &Normal = behaviour.unwrap_or(normals.of_service());
-        let normal = behaviour.time()?;
-        let patience = self.patience();
+    /// True if the evidence suffices after the request `last`, whose operation behaves like `normal`.
+    pub(super) fn suffices(&self, last: &Wasted, normal: &Normal) -> bool {
+        let patience = self.patience().mean;
         // A smaller backlog is gone before the next client gives up, even at a single worker. The service then recovers unaided.
-        let has_backlog = normal.saturating_mul(self.wasted.saturating_add(last.newer)) >= patience;
-        let has_lasted = behaviour.has_slowed(patience) || self.last.since(self.first) >= WATCH;
-        (is_majority && has_backlog && has_lasted).then(|| Overload {
-            scope: self.scope.clone(),
-            patience,
-            normal,
-            demand: last.newer as f32 * normal.div_duration_f32(last.waited),
-            has_slowed: behaviour.has_slowed(patience),
-        })
+        let backlog = (normal.time().unwrap_or_default())
+            .saturating_mul(self.patience.clients.saturating_add(last.newer));
+        // Responses that got slower before they stopped are a sign of a queue, which grows with every moment of delay.
+        let watch = if normal.has_slowed(patience) {
+            WATCH.min(patience / 4)
+        } else {
+            WATCH
+        };
+        self.lead >= IN_A_ROW && backlog >= patience && self.last.since(self.first) >= watch
     }
 
-    fn patience(&self) -> Duration {
-        self.waited / self.wasted.max(1)
-    }
-
-    fn lead(&self) -> f32 {
-        self.wasted as f32 - self.late as f32 - PROMPT_WEIGHT as f32 * self.prompt as f32
+    pub(super) const fn patience(&self) -> Patience {
+        self.patience
     }
 }

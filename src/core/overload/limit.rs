@@ -1,76 +1,84 @@
 //! The limit on concurrent requests during an overload.
 //!
 //! A server delivers its full capacity as long as its queue is never empty, and clients are served as long as that queue is
-//! shorter than their patience. Any response time between the two will do, so the limit does not have to find the number of
-//! workers. It steers the response time to a target between the two, which also works when several proxies share the server.
+//! shorter than their patience. So the limit does not have to find the number of workers. It only has to keep the queueing time
+//! between the two, which also works when several proxies share the server.
 //!
-//! The proxy cannot know whether a server still works on an abandoned request, and it must pass cancellations on. So a request
-//! holds its slot until it is answered or until the clients' patience has run out, whether or not its own client stays. The same
-//! rule frees the slots of long polls, of uploads, and of a server that hangs.
+//! A queue delays every request, whereas a service that is merely slow still answers some of them quickly. So the limit is set in
+//! rounds, and only the first response of each round counts.
+//!
+//! The proxy cannot know whether a server still works on an abandoned request. So a request holds its slot until it is answered
+//! or until the clients' patience has run out. The same rule frees the slots of long polls, of uploads, and of a server that hangs.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::evidence::{Overload, Scope};
-use super::normal::Normals;
+use super::evidence::Patience;
+use super::growth::Rise;
+use super::normal::Normal;
 use super::rates::Rate;
-use super::{AttemptEnd, Report, Slot, Source};
+use super::{AttemptEnd, Report, Slot};
 use crate::moment::Moment;
 
-/// Time for which no request has to wait before the protection ends.
+/// Longest time for which no request has to wait before the protection ends.
 const CALM: Duration = Duration::from_secs(10);
-/// Time for which an operation stays limited after a client has given up on it.
-const SUSPECTED: Duration = Duration::from_secs(60);
-/// Greatest change of the limit for one response. A change shows only one response time later, so at 1 the limit would oscillate.
-const GAIN: f32 = 0.7;
-/// Queueing time at a quick server that suffices to keep it busy, however patient its clients are.
-const ENOUGH_QUEUE: Duration = Duration::from_millis(300);
-/// Power of the ratio of offered to served requests by which the target rises.
-const FAIRNESS: f32 = 0.4;
-/// Multiple of the measured response time that keeps a server busy after it has become slower.
-const HEADROOM: f32 = 1.4;
-/// Amount by which a limit moves up and down by chance.
-const NOISE: f32 = 2.0;
+/// Number of requests of which one is a probe, and the limits of the time between two probes.
+const PROBE_EVERY: f32 = 10.0;
+const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
+/// Response time that is never a reason to lower the limit, unless the clients are very impatient.
+const TOLERABLE: Duration = Duration::from_secs(1);
 /// Multiple of the clients' patience after which a service that does not answer is called hung rather than overloaded.
 const LONGEST_BACKLOG: u32 = 5;
 
-/// The response time to aim at, for a service that needs `unloaded` without a queue.
-pub(super) fn target_latency(unloaded: Duration, patience: Duration) -> Duration {
-    let queueing = patience.saturating_sub(unloaded) / 3;
-    unloaded + queueing.min(ENOUGH_QUEUE.max(unloaded * 3 / 2))
-}
-
 #[derive(Debug, Clone, Copy)]
 enum Stage {
-    /// The service gets one request per endpoint, so that it can work off its backlog. The first response shows that the backlog
-    /// is gone, and the response to a request sent after that shows how long the service takes without a queue.
-    Draining {
-        first: Option<FirstResponse>,
-        /// Limit to continue with.
-        resume_at: f32,
-    },
-    Limiting {
-        since: Moment,
-        limit: f32,
-        target: Duration,
-    },
+    Draining(Draining),
+    Limiting(Limiting),
 }
 
-/// The response that has shown that the backlog is gone.
+/// The service gets only probes, so that it can work off its backlog. They go by the clock, so that one which hangs delays nothing.
 #[derive(Debug, Clone, Copy)]
-struct FirstResponse {
-    at: Moment,
-    took: Duration,
-    /// Number of requests that were sent afterwards, and still waited in vain.
-    abandoned: u32,
+struct Draining {
+    since: Moment,
+    last_probe: Moment,
+    probe_interval: Duration,
+    /// Responses per second that the service delivered last, and the number of requests that it usually has.
+    throughput: f32,
+    usual_concurrency: f32,
+    /// The latest response that only a patient client got, and that was clearly quicker than the one before.
+    late_response: Option<Rise>,
 }
 
-/// What follows from the end of a request.
+#[derive(Debug, Clone, Copy)]
+struct Limiting {
+    since: Moment,
+    limit: f32,
+    /// Number of the last slot before the present round.
+    round_after: u64,
+    /// Time without a response after which a round has failed. It is no shorter than the probe took, which may be normal now.
+    gives_up_after: Duration,
+    /// Response time up to which the limit grows. It follows from the first response, which has met no queue.
+    bound: Option<Duration>,
+    /// Concurrency and response time when lowering the limit last had an effect, or began.
+    lowered_from: Option<(u32, Duration)>,
+    /// True once the limit has had to be lowered. Until then nothing shows that the service has a queue.
+    has_found_queue: bool,
+}
+
+/// What follows from a response.
 #[derive(PartialEq, Eq)]
 pub(super) enum Verdict {
     Continue,
-    /// The service is too slow even without a queue, so a limit could only hurt its more patient clients.
+    /// The service is too slow even without a queue, so a limit could only hurt.
     LimitDoesNotHelp,
+}
+
+/// What the service was doing when it stopped serving its clients.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Service {
+    /// The behaviour of an operation that starves.
+    pub(super) normal: Normal,
+    pub(super) endpoints: u32,
 }
 
 /// One period in which the protection is engaged.
@@ -78,14 +86,15 @@ pub(super) enum Verdict {
 pub(super) struct Episode {
     since: Moment,
     stage: Stage,
-    scope: Scope,
-    patience: Duration,
-    normal: Duration,
+    patience: Patience,
+    /// Requests per second that clients sent when it began.
+    offered: f32,
+    workers: u32,
     /// Least limit, which is the number of endpoints.
     floor: u32,
     /// Slots in use, the oldest first.
-    slots: BTreeSet<(Moment, u32)>,
-    next_slot: u32,
+    slots: BTreeSet<(Moment, u64)>,
+    last_slot: u64,
     /// Last time at which a request had to wait.
     last_wait: Moment,
     /// Last time at which the service showed that it is slow rather than hung.
@@ -95,31 +104,20 @@ pub(super) struct Episode {
 }
 
 impl Episode {
-    pub(super) fn new(overload: &Overload, now: Moment) -> Self {
+    pub(super) fn new(service: Service, patience: Patience, offered: f32, now: Moment) -> Self {
         Self {
             since: now,
-            stage: Stage::draining(overload.demand / 2.0),
-            scope: overload.scope.clone(),
-            patience: overload.patience,
-            normal: overload.normal,
+            stage: Stage::Draining(Draining::new(service, patience.mean, offered, now)),
+            patience,
+            offered,
+            workers: service.normal.workers(),
             floor: 1,
             slots: BTreeSet::new(),
-            next_slot: 0,
+            last_slot: 0,
             last_wait: now,
-            last_response: overload.has_slowed.then_some(now),
+            last_response: service.normal.has_slowed(patience.mean).then_some(now),
             served: Rate::default(),
             shed: Rate::default(),
-        }
-    }
-
-    /// Takes new evidence, which was completed by a request that was sent at `sent`.
-    pub(super) fn renew(&mut self, overload: &Overload, sent: Moment, now: Moment) {
-        self.scope.extend(&overload.scope);
-        self.last_wait = now;
-        // Requests from before the limit keep being abandoned for a while, which says nothing about the limit.
-        if matches!(self.stage, Stage::Limiting { since, .. } if sent >= since) {
-            self.stage = Stage::draining(overload.demand / 2.0);
-            self.patience = overload.patience;
         }
     }
 
@@ -128,57 +126,69 @@ impl Episode {
         self.served.per_second(self.since, now)
     }
 
-    pub(super) const fn patience(&self) -> Duration {
+    pub(super) const fn patience(&self) -> Patience {
         self.patience
+    }
+
+    /// Start of the earliest request whose abandonment can belong to this overload.
+    pub(super) fn began(&self) -> Moment {
+        self.since.minus(self.patience.longest + CALM)
+    }
+
+    pub(super) const fn is_draining(&self) -> bool {
+        matches!(self.stage, Stage::Draining(_))
     }
 
     pub(super) fn is_over(&self, now: Moment) -> bool {
         let calm = now.since(self.last_wait);
         // A service that is nearly idle between bursts can take the next one as it would without a limit.
-        let is_idle =
-            matches!(self.stage, Stage::Limiting { limit, .. } if 4.0 * self.slots.len() as f32 <= limit);
-        calm >= CALM || (is_idle && calm >= self.patience / 2)
+        let has_room = matches!(self.stage, Stage::Limiting(limiting)
+            if !limiting.has_found_queue || 4.0 * self.slots.len() as f32 <= limiting.limit);
+        calm >= CALM || (has_room && calm >= self.patience.mean / 2)
     }
 
-    /// True if the limit applies to a request.
-    ///
-    /// A slow operation is no evidence of an overload, and is normally left alone. But if its clients leave too, it may be what
-    /// occupies the workers, and it must not pass while others wait.
-    pub(super) fn covers(&self, source: Source, normals: &Normals, now: Moment) -> bool {
-        let normal = normals.of(source.page);
-        let is_abandoned =
-            (normal.and_then(|normal| normal.abandoned)).is_some_and(|at| now.since(at) < SUSPECTED);
-        let is_slow = (normal.and_then(|normal| normal.time())).is_some_and(|time| time >= self.patience);
-        (is_abandoned && self.scope.contains_client(source)) || (self.scope.contains(source) && !is_slow)
+    /// True if a request has waited longer than the clients that gave up. Their fate says nothing about it, so it is sent, unless
+    /// it would take the place of others in a queue.
+    pub(super) fn is_outwaited(&self, waiting_since: Moment, now: Moment) -> bool {
+        self.sheds_at(waiting_since).is_none() && self.patience.is_outlasted_by(now.since(waiting_since))
     }
 
-    pub(super) fn take_slot(
-        &mut self,
-        arrived: Moment,
-        endpoints: u32,
-        changed: Moment,
-        now: Moment,
-    ) -> Option<Slot> {
+    /// Requests are shed only in favour of others. Until the limit has found a queue, they wait as they would at the server, and
+    /// are served if it comes back in time.
+    pub(super) fn sheds_at(&self, waiting_since: Moment) -> Option<Moment> {
+        match self.stage {
+            Stage::Limiting(limiting) if limiting.has_found_queue => {
+                Some(limiting.since.max(waiting_since).plus(self.patience.mean / 2))
+            }
+            Stage::Limiting(_) | Stage::Draining(_) => None,
+        }
+    }
+
+    pub(super) fn take_slot(&mut self, endpoints: u32, changed: Moment, now: Moment) -> Option<Slot> {
         self.floor = endpoints.max(1);
-        // A new endpoint or leader has no backlog, and must not wait for the requests that are stuck at the old one.
-        let changed = match self.stage {
-            Stage::Draining { .. } => changed,
-            Stage::Limiting { .. } => Moment::ZERO,
-        };
-        let is_expired = |taken: Moment| now.since(taken) >= self.patience || taken < changed;
-        while self.slots.first().is_some_and(|(taken, _)| is_expired(*taken)) {
+        while (self.slots.first()).is_some_and(|(taken, _)| now.since(*taken) >= self.patience.mean) {
             self.slots.pop_first();
         }
-        if self.slots.len() >= self.limit() as usize {
+        let is_free = match self.stage {
+            // A new endpoint or leader has no backlog, and is tried at once.
+            Stage::Draining(draining) => {
+                now.since(draining.last_probe) >= draining.probe_interval || changed > draining.last_probe
+            }
+            Stage::Limiting(_) => self.slots.len() < self.limit() as usize,
+        };
+        if !is_free {
             self.last_wait = now;
             return None;
         }
-        self.next_slot = self.next_slot.wrapping_add(1);
-        self.slots.insert((now, self.next_slot));
+        if let Stage::Draining(draining) = &mut self.stage {
+            draining.last_probe = now;
+        }
+        self.last_slot += 1;
+        self.slots.insert((now, self.last_slot));
         Some(Slot {
             taken: now,
-            number: self.next_slot,
-            arrived,
+            number: self.last_slot,
+            concurrency: self.slots.len() as u32,
         })
     }
 
@@ -186,112 +196,75 @@ impl Episode {
         self.slots.remove(&(slot.taken, slot.number));
     }
 
-    pub(super) fn answered(&mut self, slot: &Slot, took: Duration, now: Moment) -> Verdict {
-        let taken = slot.taken;
-        match self.stage {
-            Stage::Draining {
-                first: None,
-                resume_at,
-            } => {
-                let first = Some(FirstResponse {
-                    at: now,
-                    took,
-                    abandoned: 0,
-                });
-                self.stage = Stage::Draining { first, resume_at };
-            }
-            Stage::Draining {
-                first: Some(first),
-                resume_at,
-            } if taken >= first.at => {
-                let unloaded = took.min(first.took);
-                if unloaded >= self.patience {
-                    return Verdict::LimitDoesNotHelp;
-                }
-                self.stage = Stage::Limiting {
-                    since: now,
-                    limit: resume_at.max(2.0 * self.floor as f32),
-                    target: self.target_for(unloaded),
-                };
-            }
-            Stage::Draining { .. } => {}
-            Stage::Limiting { .. } => self.steer(took, now),
+    /// Takes the response to a starving operation's request that began at `sent`.
+    pub(super) fn answered(
+        &mut self,
+        slot: Option<&Slot>,
+        sent: Moment,
+        took: Duration,
+        now: Moment,
+    ) -> Verdict {
+        self.last_response = Some(now);
+        if let Some(slot) = slot {
+            self.release(slot);
         }
-        self.release(slot);
-        Verdict::Continue
-    }
-
-    /// Proxies that share a server agree on its normal response time, but a measurement may include the requests of the others.
-    /// So it counts only if the usual target is hardly within reach.
-    fn target_for(&self, unloaded: Duration) -> Duration {
-        let reachable = target_latency(unloaded, self.patience).min(unloaded.mul_f32(HEADROOM));
-        target_latency(self.normal, self.patience).max(reachable)
-    }
-
-    /// Takes a request that was given up.
-    pub(super) fn abandoned(&mut self, slot: &Slot, waited: Duration, now: Moment) -> Verdict {
-        // The server may still be working on it, so the slot stays in use, but only for as long as a client would have waited in
-        // all. In a chain of services, the next request would otherwise inherit this one's delay, and be too late as well.
-        if self.slots.remove(&(slot.taken, slot.number)) {
-            self.slots.insert((slot.arrived, slot.number));
-        }
-        let has_waited_long = waited >= self.patience / 2;
         match &mut self.stage {
-            Stage::Draining { first, .. } => {
-                // An open circuit breaker may keep all other requests away, but the trouble is evidently not over.
+            Stage::Draining(draining) if sent < draining.since => {}
+            // Everything that was sent before this request has left the server's queue, and little has been sent since.
+            Stage::Draining(draining) if !self.patience.is_outlasted_by(took) => {
+                self.stage = Stage::Limiting(Limiting {
+                    since: now,
+                    limit: draining.first_limit(self.patience.mean),
+                    round_after: self.last_slot,
+                    gives_up_after: took.max(self.patience.mean.mul_f32(0.8)),
+                    bound: None,
+                    lowered_from: None,
+                    has_found_queue: false,
+                });
+                self.slots.clear();
                 self.last_wait = now;
-                if let Some(first) = first
-                    && has_waited_long
-                    && slot.taken >= first.at
-                {
-                    first.abandoned += 1;
-                    if first.abandoned > self.floor {
+            }
+            Stage::Draining(draining) => match draining.late_response {
+                Some(before) if sent < before.at => {}
+                // The backlog was gone with the earlier response, so it cannot explain this one.
+                Some(before) if took >= before.took.mul_f32(0.8) => return Verdict::LimitDoesNotHelp,
+                Some(_) | None => draining.late_response = Some(Rise { at: now, took }),
+            },
+            Stage::Limiting(limiting) => {
+                if let Some(slot) = slot.filter(|slot| slot.number > limiting.round_after) {
+                    if limiting.bound.is_none() && self.patience.is_exceeded_by(took) {
                         return Verdict::LimitDoesNotHelp;
                     }
+                    limiting.round_after = self.last_slot;
+                    limiting.adjust(slot.concurrency, took, self.patience.mean);
                 }
             }
-            Stage::Limiting { target, .. } if waited <= *target => {}
-            Stage::Limiting { limit, .. } if has_waited_long && self.last_response < Some(slot.taken) => {
-                self.stage = Stage::draining(*limit / 2.0);
-            }
-            Stage::Limiting { .. } => self.steer(waited, now),
         }
         Verdict::Continue
     }
 
-    /// Moves the limit so that the response time approaches the target. Over one response time, the steps add up to a change
-    /// in proportion to the error.
-    fn steer(&mut self, took: Duration, now: Moment) {
-        let Stage::Limiting { since, limit, target } = &mut self.stage else {
-            return;
-        };
-        // A proxy that sheds more than the others accepts a longer queue, and so wins its share of the server back.
-        let pressure = 1.0 + self.shed.per_second(*since, now) / self.served.per_second(*since, now).max(0.1);
-        let highest = *target + self.patience.saturating_sub(*target) / 2;
-        let aim = target.mul_f32(pressure.powf(FAIRNESS)).min(highest);
-        let error = (1.0 - took.div_duration_f32(aim)).max(-1.0);
-        // A limit that is not being used has not been tested, and must not grow.
-        if error < 0.0 || 2.0 * self.slots.len() as f32 >= *limit {
-            *limit += GAIN * error;
+    /// Takes a starving operation's request that was given up.
+    pub(super) fn abandoned(&mut self, slot: Option<&Slot>, waited: Duration, service: Service, now: Moment) {
+        match self.stage {
+            Stage::Draining(_) => {
+                // An open circuit breaker may keep all other requests away, but the trouble is evidently not over.
+                self.last_wait = now;
+                // The more patient clients are heard of last.
+                self.patience.add(waited);
+            }
+            // No request of this round has been answered in time, so there is a backlog again.
+            Stage::Limiting(limiting)
+                if slot.is_some_and(|slot| slot.number > limiting.round_after)
+                    && waited >= limiting.gives_up_after =>
+            {
+                self.stage = Stage::Draining(Draining::new(service, self.patience.mean, self.offered, now));
+                self.last_wait = now;
+            }
+            Stage::Limiting(_) => {}
         }
-        // Responses stay late although the limit cannot fall further. The service has become slower, and is measured again.
-        if *limit + NOISE < self.floor as f32 {
-            self.stage = Stage::draining(0.0);
-        }
-    }
-
-    /// Requests are shed only in favour of others. While the service answers nobody, they wait as they would in its own queue,
-    /// and are served if it comes back in time.
-    pub(super) fn sheds_at(&self, waiting_since: Moment, now: Moment) -> Moment {
-        let passed_over_since = match self.stage {
-            Stage::Draining { .. } => now,
-            Stage::Limiting { since, .. } => since.max(waiting_since),
-        };
-        passed_over_since.plus(self.patience / 2)
     }
 
     pub(super) fn count_response(&mut self, end: AttemptEnd, now: Moment) {
-        self.last_response = Some(now);
         if end == AttemptEnd::Success {
             self.served.count(now);
         }
@@ -303,34 +276,83 @@ impl Episode {
 
     pub(super) fn report(&self, now: Moment) -> Report {
         let measured_since = match self.stage {
-            Stage::Draining { .. } => self.since,
-            Stage::Limiting { since, .. } => since,
+            Stage::Draining(_) => self.since,
+            Stage::Limiting(limiting) => limiting.since,
         };
-        let is_recent = |response: Moment| now.since(response) < LONGEST_BACKLOG * self.patience;
+        let is_recent = |response: Moment| now.since(response) < LONGEST_BACKLOG * self.patience.mean;
         Report {
             since: self.since,
-            is_draining: matches!(self.stage, Stage::Draining { .. }),
+            is_draining: self.is_draining(),
             is_overloaded: self.last_response.is_some_and(is_recent),
             limit: self.limit(),
-            patience: self.patience,
+            patience: self.patience.mean,
             served: self.served.per_second(measured_since, now),
             shed: self.shed.per_second(self.since, now),
+            workers: self.workers,
         }
     }
 
     fn limit(&self) -> u32 {
         match self.stage {
-            Stage::Draining { .. } => self.floor,
-            Stage::Limiting { limit, .. } => self.floor.max(limit.ceil() as u32),
+            Stage::Draining(draining) => self
+                .patience
+                .mean
+                .div_duration_f32(draining.probe_interval)
+                .ceil() as u32,
+            Stage::Limiting(limiting) => self.floor.max(limiting.limit.round() as u32),
         }
     }
 }
 
-impl Stage {
-    const fn draining(resume_at: f32) -> Self {
-        Self::Draining {
-            first: None,
-            resume_at,
+impl Draining {
+    fn new(service: Service, patience: Duration, offered: f32, now: Moment) -> Self {
+        let endpoints = service.endpoints.max(1) as f32;
+        let throughput = (service.normal.throughput() * endpoints).min(offered).max(0.1);
+        let probe_interval = Duration::from_secs_f32(PROBE_EVERY / throughput);
+        Self {
+            since: now,
+            last_probe: Moment::ZERO,
+            probe_interval: (probe_interval.min(patience / 2)).clamp(PROBE_INTERVALS.0, PROBE_INTERVALS.1),
+            throughput,
+            usual_concurrency: service.normal.concurrency() * endpoints,
+            late_response: None,
+        }
+    }
+
+    /// A server with a queue has been working at its capacity, and one without has been keeping up with the demand. So what it
+    /// finishes in a part of the clients' patience is safe for the first, and enough for the second.
+    fn first_limit(&self, patience: Duration) -> f32 {
+        let in_time = self.throughput * patience.as_secs_f32();
+        (1.5 * self.usual_concurrency).clamp(in_time / 3.0, in_time / 2.0)
+    }
+}
+
+impl Limiting {
+    /// Ends a round whose first response came after `took`, to a request that was one of `concurrency`.
+    fn adjust(&mut self, concurrency: u32, took: Duration, patience: Duration) {
+        // Proxies that share a server agree on half the patience, so none of them exceeds that unless it has to.
+        let loosest = (patience / 2).max(took + took / 4);
+        let bound = self.bound.unwrap_or((4 * took).max(TOLERABLE)).min(loosest);
+        self.bound = Some(bound);
+        // The second term lets a proxy that has less of the server than others win its share back.
+        let fitting = concurrency as f32 * bound.div_duration_f32(took.max(Duration::from_micros(1)));
+        let wanted = fitting + fitting.sqrt() / 2.0;
+        if took <= bound {
+            self.limit = wanted.min(2.0 * concurrency as f32).max(self.limit);
+            self.lowered_from = None;
+            return;
+        }
+        self.has_found_queue = true;
+        self.limit = wanted.max(self.limit / 2.0);
+        match self.lowered_from {
+            Some((more, before)) if took >= before.mul_f32(0.8) => {
+                // Half as many requests are no quicker, so it is not their own queue that delays them.
+                if 2 * concurrency <= more {
+                    (self.bound, self.limit, self.lowered_from) = (Some(loosest), more as f32, None);
+                    self.has_found_queue = false;
+                }
+            }
+            Some(_) | None => self.lowered_from = Some((concurrency, took)),
         }
     }
 }

@@ -4,51 +4,61 @@
 //! their patience, every response is too late, clients retry, and the queue never drains. The cure is to move the queue into the
 //! proxy, which can drop the requests that nobody waits for.
 //!
+//! But from outside, such a server looks much like an asynchronous one whose database is slow, and there a limit can only hurt. So
+//! the protection holds back only the operations of which no client is served any more, and lets go as soon as that changes.
+//!
 //! ```text
-//!        most requests are abandoned             the server has answered twice in a row
-//! OFF ──────────────────────────────▶ DRAINING ─────────────────────────────────────────▶ LIMITING
-//!  ▲                                    │  ▲          it stops answering in time              │
-//!  │   even a lone request is too slow  │  └──────────────────────────────────────────────────┤
-//!  └────────────────────────────────────┴───────── requests no longer have to wait ────────────┘
+//!      an operation serves nobody                  a probe is answered in time
+//! OFF ────────────────────────────▶ DRAINING ─────────────────────────────────────▶ LIMITING
+//!  ▲                                  │  ▲      a round gets no timely response         │
+//!  │   even a lone request is late    │  └──────────────────────────────────────────────┤
+//!  └──────────────────────────────────┴──── requests no longer have to wait ────────────┘
 //! ```
 //!
 //! Some servers, such as Puma, serve open connections before new ones. Under load, the requests on new connections then starve
 //! while others get prompt responses, which hides the overload and defeats any limit. So connections are not reused while the
 //! protection is engaged, nor once an abandoned request has been overtaken ([`Protection::closes_connections`]).
 //!
-//! `normal` learns how each operation behaves while all is well, `evidence` decides when to engage, and `limit` decides how many
-//! requests the service gets from then on.
+//! `operations` follows each operation, `evidence` decides when to engage, and `limit` decides how many requests the service gets
+//! from then on. `state` passes events between them. `growth` recognises a queue before anybody fails, which is only reported.
 //!
 //! Invariants:
-//! * No request waits or is shed unless most clients have been giving up.
-//! * As long as only a few operations or clients are giving up, only those are limited.
+//! * No request waits unless the clients of its operation have all been giving up, and none is shed before a queue has been found.
 //! * A request to a healthy service costs a few atomic operations. The lock is taken for samples and during trouble.
 
 mod evidence;
+mod growth;
 mod limit;
 mod normal;
+mod operations;
 mod rates;
+mod state;
 
 use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use self::evidence::{Evidence, Wasted};
-use self::limit::{Episode, Verdict};
-use self::normal::Normals;
+#[doc(hidden)]
+pub use self::{growth::GrowingQueue, operations::AbandonedOperation};
+
+use self::evidence::Wasted;
+use self::limit::Episode;
+use self::operations::Operation;
+use self::state::{Abandonment, State};
+use crate::fair::Flow;
 use crate::moment::Moment;
 use crate::pages::Page;
 
+/// Number of requests that may wait unless `max_queue` is explicit. They would otherwise wait at the server, where each of them
+/// would cost a connection too, and a full queue refuses clients that might have been served.
+#[doc(hidden)]
+pub const DEFAULT_QUEUE: u32 = 65_536;
 /// Least time between two samples of a healthy service.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
-/// Time without an overtaking request after which the server is taken to work in order.
-const DOUBT: Duration = Duration::from_secs(3);
 /// Time for which connections are not reused after an abandoned request has been overtaken.
 const WITHOUT_REUSE: Duration = Duration::from_secs(30);
 /// Requests per second and endpoint up to which a new connection for each of them costs little.
 const CHEAP_CONNECTIONS: f32 = 200.0;
-/// Longest time for which the protection stays off after a limit has turned out not to help.
-const LONGEST_REST: Duration = Duration::from_secs(600);
 
 /// The protection of one service, shared by all workers.
 // Ordering: Relaxed throughout. The atomics only tell whether the lock is worth taking.
@@ -76,20 +86,6 @@ enum Attention {
     Engaged,
 }
 
-#[derive(Debug, Default)]
-struct State {
-    normals: Normals,
-    evidence: Option<Evidence>,
-    episode: Option<Episode>,
-    /// End of the time in which wasted requests are known to have been overtaken by others of their kind.
-    in_doubt_until: Moment,
-    /// Requests per second that were sent while the last wasted request waited.
-    sent_per_second: f32,
-    /// Length and end of the last pause after a limit that did not help.
-    rest: Duration,
-    rests_until: Moment,
-}
-
 /// What is noted about an attempt when it begins.
 #[derive(Debug, Clone, Copy)]
 pub struct Sent {
@@ -115,10 +111,24 @@ pub struct Source {
 }
 
 impl Source {
-    /// Describes a request. `client` is the bits of its client's address.
+    /// Describes a request. `client` identifies its caller, for example by the bits of an address.
     #[must_use]
     pub const fn new(page: Page, client: u128) -> Self {
         Self { page, client }
+    }
+
+    /// The operation.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn page(self) -> Page {
+        self.page
+    }
+
+    /// The place of such requests in a fair queue.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn flow(self) -> Flow {
+        Flow::new(self.page, self.client)
     }
 }
 
@@ -141,9 +151,9 @@ pub enum AttemptEnd {
 #[must_use = "a slot has to be given back"]
 pub struct Slot {
     taken: Moment,
-    number: u32,
-    /// Time at which the request began to wait for the slot.
-    arrived: Moment,
+    number: u64,
+    /// Number of slots in use when it was taken, including itself.
+    concurrency: u32,
 }
 
 /// What a request may do.
@@ -156,6 +166,21 @@ pub enum Admission {
     Granted(Slot),
     /// It has to wait.
     Wait,
+    /// It has to wait, and must not keep the requests for other operations from asking.
+    #[doc(hidden)]
+    HeldBack,
+}
+
+/// What becomes of a request that waits for a slot.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Review {
+    /// It is no longer limited.
+    Send,
+    /// It goes on waiting, and is reviewed again at this time.
+    Wait(Moment),
+    /// It is refused. If an explicit `queue_timeout` lets it stay, it is reviewed again at this time.
+    Shed(Moment),
 }
 
 /// The state of an engaged protection, for operators.
@@ -176,6 +201,9 @@ pub struct Report {
     pub served: f32,
     /// Requests per second that were shed, or whose clients left the queue.
     pub shed: f32,
+    /// Estimated number of workers of each endpoint.
+    #[doc(hidden)]
+    pub workers: u32,
 }
 
 impl Protection {
@@ -215,45 +243,71 @@ impl Protection {
             || shows_concurrency
     }
 
-    /// Records the end of an attempt, `waited` after the service had all of it, and takes its slot back.
-    ///
-    /// `waiting` counts the attempts that wait for a response at all of the `endpoints`.
+    /// Records the end of an attempt at one of so many `endpoints`, `waited` after the service had all of it, and takes its slot
+    /// back.
     #[cold]
+    #[expect(clippy::needless_pass_by_value, reason = "a slot is given back only once")]
     pub fn record(
         &self,
         (sent, source): (Sent, Source),
         slot: Option<Slot>,
         (end, waited): (AttemptEnd, Duration),
-        (endpoints, waiting): (u32, impl FnOnce() -> u32),
+        (endpoints, _waiting): (u32, impl FnOnce() -> u32),
         now: Moment,
     ) {
         self.with_state(now, |state| match end {
             AttemptEnd::Success | AttemptEnd::Error => {
                 if end == AttemptEnd::Success && self.take_sample(sent, now) {
-                    state.normals.learn(source.page, waited, sent.ahead, now);
+                    state.learn(source.page, waited, sent.ahead, now);
                 }
-                state.answered(source, slot, end, waited, now);
-                if now < state.in_doubt_until {
-                    self.stop_reuse(now.plus(WITHOUT_REUSE), state.sent_per_second, endpoints);
-                }
+                state.answered((sent.at, source.page), slot.as_ref(), (end, waited), now);
             }
             AttemptEnd::ClientLeft | AttemptEnd::TimedOut => {
-                if let (Some(episode), Some(slot)) = (&mut state.episode, slot)
-                    && episode.abandoned(&slot, waited, now) == Verdict::LimitDoesNotHelp
-                {
-                    state.give_up(now);
+                let wasted = self.wasted(sent, waited);
+                let abandonment = state.classify(&wasted, source.page, end, now);
+                if abandonment == Abandonment::Overtaken {
+                    self.stop_reuse(now.plus(WITHOUT_REUSE), wasted.sent_per_second(), endpoints);
                 }
-                let newer = self.sent.load(Ordering::Relaxed).wrapping_sub(sent.number);
-                let wasted = Wasted {
-                    sent,
-                    source,
-                    waited,
-                    newer,
-                    more_patient: waiting().saturating_sub(newer),
-                };
-                state.abandoned(&wasted, end, now);
+                state.abandoned((&wasted, source.page), slot.as_ref(), abandonment, endpoints, now);
             }
         });
+    }
+
+    /// Records an abandoned attempt only for [`Self::abandoned_operations`], where the protection is turned off.
+    #[doc(hidden)]
+    pub fn observe(
+        &self,
+        (sent, source): (Sent, Source),
+        (end, waited): (AttemptEnd, Duration),
+        now: Moment,
+    ) {
+        let wasted = self.wasted(sent, waited);
+        self.with_state(now, |state| state.classify(&wasted, source.page, end, now));
+    }
+
+    /// Tells the method and path of an operation whose attempt has just been abandoned.
+    #[doc(hidden)]
+    pub fn name_operation(&self, source: Source, method: &str, path: &str, now: Moment) {
+        let name = || crate::breaker::operation_name(method, path);
+        self.with_state(now, |state| state.operations.name(source.page, name));
+    }
+
+    /// The operations whose clients all give up.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn abandoned_operations(&self, now: Moment) -> Vec<AbandonedOperation> {
+        if self.state.get().is_none() {
+            return Vec::new();
+        }
+        self.with_state(now, |state| state.operations.abandoned(now))
+    }
+
+    /// The queue of the service, if it keeps growing.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn growing_queue(&self, now: Moment) -> Option<GrowingQueue> {
+        self.state.get()?;
+        self.with_state(now, |state| state.growth.as_ref()?.queue(now))
     }
 
     /// Decides whether a request that `arrived` at the queue may be sent now. The limit is never below the number of `endpoints`.
@@ -266,22 +320,39 @@ impl Protection {
         changed: Moment,
         now: Moment,
     ) -> Admission {
-        self.with_state(now, |state| match &mut state.episode {
-            Some(episode) if episode.covers(source, &state.normals, now) => {
-                self.stop_reuse(now.plus(episode.patience()), episode.served(now), endpoints);
-                let slot = episode.take_slot(arrived, endpoints, changed, now);
-                slot.map_or(Admission::Wait, Admission::Granted)
+        self.with_state(now, |state| {
+            let holds = state.holds(source.page, arrived, now);
+            let Some(episode) = state.episode.as_mut().filter(|_| holds) else {
+                return Admission::Free;
+            };
+            // Such an operation would use its slots for nothing, and occupy the workers for longer than it holds them.
+            if (state.operations.get(source.page)).is_some_and(Operation::is_hopeless) {
+                return Admission::HeldBack;
             }
-            Some(_) | None => Admission::Free,
+            self.stop_reuse(now.plus(episode.patience().mean), episode.served(now), endpoints);
+            (episode.take_slot(endpoints, changed, now)).map_or(Admission::Wait, Admission::Granted)
         })
     }
 
     /// True if a request has to pass the limit, and must therefore not overtake those that wait.
     #[must_use]
     pub fn covers(&self, source: Source, now: Moment) -> bool {
-        self.with_state(now, |state| {
-            let episode = state.episode.as_ref();
-            episode.is_some_and(|episode| episode.covers(source, &state.normals, now))
+        self.with_state(now, |state| state.holds(source.page, now, now))
+    }
+
+    /// Decides what becomes of a request that has been waiting for a slot since it `arrived`.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn review(&self, source: Source, arrived: Moment, now: Moment) -> Review {
+        self.with_state(now, |state| match &state.episode {
+            Some(episode) if state.holds(source.page, arrived, now) => {
+                let next = now.plus(episode.patience().mean / 8);
+                match episode.sheds_at(arrived) {
+                    Some(due) if due <= now => Review::Shed(next),
+                    due => Review::Wait(due.map_or(next, |due| due.min(next))),
+                }
+            }
+            Some(_) | None => Review::Send,
         })
     }
 
@@ -294,7 +365,9 @@ impl Protection {
     /// comes, so the caller has to ask again. None if the protection has ended.
     #[must_use]
     pub fn sheds_at(&self, since: Moment, now: Moment) -> Option<Moment> {
-        self.with_episode(now, |episode| episode.sheds_at(since, now))
+        self.with_episode(now, |episode| {
+            (episode.sheds_at(since)).unwrap_or_else(|| now.plus(episode.patience().mean / 2))
+        })
     }
 
     /// Counts a request that has ended without getting a slot.
@@ -309,6 +382,11 @@ impl Protection {
             return None;
         }
         self.with_episode(now, |episode| episode.report(now))
+    }
+
+    fn wasted(&self, sent: Sent, waited: Duration) -> Wasted {
+        let newer = self.sent.load(Ordering::Relaxed).wrapping_sub(sent.number);
+        Wasted { sent, waited, newer }
     }
 
     /// Stops the reuse of connections until then, unless the service gets so many requests that this would be a burden itself.
@@ -338,76 +416,14 @@ impl Protection {
         let state = self.state.get_or_init(Box::default);
         // The numbers are sound after every statement, so a panic elsewhere must not switch the protection off.
         let mut state = state.lock().unwrap_or_else(PoisonError::into_inner);
-        state.episode.take_if(|episode| episode.is_over(now));
-        state.evidence.take_if(|evidence| evidence.is_stale(now));
+        state.expire(now);
         let result = step(&mut state);
-        let attention = match (&state.episode, &state.evidence) {
-            (Some(_), _) => Attention::Engaged,
-            (None, Some(_)) => Attention::Suspicious,
-            (None, None) => Attention::Samples,
+        let attention = match &state.episode {
+            Some(_) => Attention::Engaged,
+            None if now < state.suspicious_until => Attention::Suspicious,
+            None => Attention::Samples,
         };
         self.attention.store(attention as u8, Ordering::Relaxed);
         result
-    }
-}
-
-impl State {
-    fn answered(&mut self, source: Source, slot: Option<Slot>, end: AttemptEnd, took: Duration, now: Moment) {
-        self.evidence.take_if(|evidence| {
-            if evidence.answered(source, took, self.normals.of_service().time()) {
-                self.in_doubt_until = now.plus(DOUBT);
-            }
-            evidence.is_refuted()
-        });
-        let Some(episode) = &mut self.episode else {
-            return;
-        };
-        episode.count_response(end, now);
-        if let Some(slot) = slot
-            && episode.answered(&slot, took, now) == Verdict::LimitDoesNotHelp
-        {
-            self.give_up(now);
-        }
-    }
-
-    /// Ends a limit that does not help. It may help once a slowdown is over, so the first pause is short. But each try delays the
-    /// patient clients, so the pauses grow.
-    fn give_up(&mut self, now: Moment) {
-        let Some(episode) = self.episode.take() else {
-            return;
-        };
-        let is_repeated = now.since(self.rests_until) < LONGEST_REST;
-        let longer = if is_repeated {
-            4 * self.rest
-        } else {
-            Duration::ZERO
-        };
-        self.rest = longer.max(episode.patience()).min(LONGEST_REST);
-        self.rests_until = now.plus(self.rest);
-        self.evidence = None;
-    }
-
-    fn abandoned(&mut self, wasted: &Wasted, end: AttemptEnd, now: Moment) {
-        if now < self.rests_until {
-            return;
-        }
-        if !wasted.is_evidence(end, &mut self.normals, now) {
-            return;
-        }
-        self.sent_per_second = wasted.newer as f32 / wasted.waited.as_secs_f32();
-        let evidence = self.evidence.get_or_insert_with(|| Evidence::new(wasted, now));
-        evidence.add(wasted, now);
-        let Some(overload) = evidence.conclude(wasted, &self.normals) else {
-            return;
-        };
-        self.evidence = None;
-        // One address can stand for many programs, and one of them may be abandoning slow requests to a healthy service. The
-        // prompt responses that the others get show that.
-        let is_certain = !overload.scope.has_few_clients() || now >= self.in_doubt_until;
-        match &mut self.episode {
-            Some(episode) => episode.renew(&overload, wasted.sent.at, now),
-            None if is_certain => self.episode = Some(Episode::new(&overload, now)),
-            None => {}
-        }
     }
 }

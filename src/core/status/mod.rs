@@ -64,6 +64,8 @@ pub use member::{GroupReview, MemberWatch};
 pub use mesh::MeshNotice;
 pub use notice::Notice;
 pub use overload::add_overload;
+#[doc(hidden)]
+pub use overload::{add_abandoned, add_growing_queue, name_holders};
 pub use postgres::PostgresTrouble;
 pub use protection::Protection;
 pub use recurring::{Recurrence, recurring_errors};

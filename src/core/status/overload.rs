@@ -1,8 +1,8 @@
-//! The problem of a service that gets more requests than it can answer in time.
+//! The problems of a service that gets more requests than it can answer in time, from a growing queue to an overload.
 
 use super::finding::{Finding, Impact};
-use super::words::{counted, span};
-use crate::overload::Report;
+use super::words::{counted, one_line, span};
+use crate::overload::{AbandonedOperation, GrowingQueue, Report};
 
 /// Adds the problem of an overloaded service to `findings`, in the place of those that are its symptoms.
 ///
@@ -21,16 +21,14 @@ pub fn add_overload(findings: &mut Vec<Finding>, cluster: &str, service: &str, r
     let mut overload = Finding::new("service_overloaded", service, impact, format!("{service} is overloaded"))
         .why(why(report))
         .does(does(report, queued))
-        .you(
-            "Add endpoints or workers, or find out what has made the service slower or busier. To choose which requests are \
-             shed first, give routes a `priority`.",
-        );
+        .you(format!(
+            "Add endpoints or workers, or find out what has made the service slower or busier. {} To choose which requests \
+             are shed first, give routes a `priority`.",
+            limit_advice(cluster, service, report.workers),
+        ));
     overload.id = format!("service/{service}");
     overload.since = Some(report.since);
-    if service == cluster {
-        overload = overload.command(&["status", cluster]);
-        overload.cluster = Some(cluster.to_owned());
-    }
+    overload = of_service(overload, cluster, service);
     // Timeouts, failed requests and an open breaker share this identity, and the overload is their cause.
     let symptom_ids = [format!("service/{cluster}"), format!("route/{cluster}")];
     for symptom in findings.extract_if(.., |finding| symptom_ids.contains(&finding.id)) {
@@ -48,6 +46,114 @@ pub fn add_overload(findings: &mut Vec<Finding>, cluster: &str, service: &str, r
         }
     }
     findings.push(overload);
+}
+
+/// Adds the problem of a queue that keeps growing, unless it has already become an overload.
+#[doc(hidden)]
+pub fn add_growing_queue(findings: &mut Vec<Finding>, cluster: &str, service: &str, queue: &GrowingQueue) {
+    let overload = format!("service/{service}");
+    if (findings.iter()).any(|finding| finding.id == overload && finding.cause == "service_overloaded") {
+        return;
+    }
+    let title = format!("Requests are queueing up at {service}");
+    let mut growing = Finding::new("queue_growing", service, Impact::Waiting, title)
+        .why(format!(
+            "Its response time has risen from {} to {}, and is still rising, while ever more requests wait for it. Either it \
+             gets more requests than it can finish, or something that it depends on keeps getting slower.",
+            span(queue.normal),
+            span(queue.took),
+        ))
+        .does("Keeps sending every request, because clients are still being served.")
+        .you(format!(
+            "Add endpoints or workers, or find out what has made the service slower or busier. {}",
+            limit_advice(cluster, service, queue.workers),
+        ));
+    growing.since = Some(queue.since);
+    for hanging in findings
+        .iter_mut()
+        .filter(|finding| finding.cause == "requests_hang")
+    {
+        if hanging.cluster.as_deref() == Some(cluster) {
+            hanging.explained_by.push(growing.id.clone());
+        }
+    }
+    findings.push(of_service(growing, cluster, service));
+}
+
+/// Adds the problem of operations whose clients all give up, unless the whole service is known to fail.
+#[doc(hidden)]
+pub fn add_abandoned(
+    findings: &mut Vec<Finding>,
+    cluster: &str,
+    service: &str,
+    operations: &[AbandonedOperation],
+) {
+    let Some((first, others)) = operations.split_first() else {
+        return;
+    };
+    let title = format!("Clients of {service} are giving up on {}", first.name);
+    let more = match others.len() {
+        0 => String::new(),
+        count => format!(
+            " The same is true of {}.",
+            counted(count as u64, "other operation")
+        ),
+    };
+    let mut abandoned = Finding::new("operation_abandoned", service, Impact::Refusing, title)
+        .why(format!(
+            "The last {} for it were given up or timed out, most recently after {}. It normally takes {}.{more}",
+            counted(first.count.into(), "request"),
+            span(first.waited),
+            span(first.normal),
+        ))
+        .does("Keeps serving the operations that respond.")
+        .you(
+            "Find out what this operation waits for. If the service has a fixed number of workers, set `max_in_flight_per_endpoint` \
+             to that number in the cluster's `limits`, so that the operation cannot occupy them all.",
+        );
+    abandoned.since = Some(first.since);
+    abandoned.explained_by = vec![
+        format!("leader/{cluster}"),
+        format!("service/{service}"),
+        format!("route/{cluster}"),
+    ];
+    findings.push(of_service(abandoned, cluster, service));
+}
+
+/// Adds `holders`, the sentences that say who holds most slots of a cluster, to the problem of its failing requests.
+#[doc(hidden)]
+pub fn name_holders(findings: &mut [Finding], cluster: &str, service: &str, holders: &str) {
+    let ids = [
+        format!("service/{service}"),
+        format!("route/{cluster}"),
+        format!("operation_abandoned/{service}"),
+    ];
+    for finding in findings.iter_mut().filter(|finding| ids.contains(&finding.id)) {
+        finding.why = one_line(&format!("{} {holders}", finding.why));
+    }
+}
+
+/// An original destination has no cluster of its own, and so no page in the status.
+fn of_service(finding: Finding, cluster: &str, service: &str) -> Finding {
+    if service != cluster {
+        return finding;
+    }
+    Finding {
+        cluster: Some(cluster.to_owned()),
+        ..finding.command(&["status", cluster])
+    }
+}
+
+fn limit_advice(cluster: &str, service: &str, workers: u32) -> String {
+    let setting = match service == cluster {
+        true => format!("`limits: {{ max_in_flight_per_endpoint: {workers} }}` in the cluster"),
+        false => format!("`max_in_flight: {workers}` on an inbound route"),
+    };
+    format!(
+        "Each endpoint seems to work on about {} at a time. To keep its queue short, set {setting}, or use the real number of \
+         workers if you know it.",
+        counted(workers.into(), "request"),
+    )
 }
 
 fn why(report: &Report) -> String {
@@ -72,7 +178,7 @@ fn does(report: &Report, queued: u32) -> String {
     let queued = counted(queued.into(), "request");
     if report.is_draining {
         return format!(
-            "Overload protection sends it only {limit} at a time until its backlog is gone, and holds {queued} in a queue."
+            "Overload protection sends it only occasional probes until its backlog is gone, and holds {queued} in a queue."
         );
     }
     let share = 100.0 * report.shed / (report.served + report.shed).max(f32::MIN_POSITIVE);

@@ -17,6 +17,7 @@ use crate::forward::attempt_guard::AttemptGuard;
 pub(crate) use crate::forward::attempt_guard::AttemptTarget;
 use crate::forward::body::{BodyStart, Streaming};
 use crate::forward::expect;
+use crate::forward::linger::Awaited;
 use crate::forward::request_head::UpstreamRequest;
 use crate::request::cx::{RequestCx, Timings};
 
@@ -218,7 +219,22 @@ pub(crate) async fn attempt(
     let mut interims = 0;
     loop {
         cx.phase.set(Phase::Headers);
-        match poll_fn(|task| poll_answer(task, cx, endpoint, &mut rest, &mut asking)).await {
+        let (mut awaited, timer) = (
+            Awaited {
+                cx,
+                rest: &mut rest,
+                is_over: false,
+            },
+            &mut asking,
+        );
+        let answer = poll_fn(move |task| {
+            let awaited = &mut awaited;
+            let answer = poll_answer(task, awaited.cx, endpoint, awaited.rest, timer);
+            awaited.is_over = matches!(answer, Poll::Ready(Ok(_)));
+            answer
+        })
+        .await;
+        match answer {
             // Only between proxy and endpoint; the client gets its own 100 when its body is read.
             Ok(Ok(ReceivedHead::Interim(StatusCode::CONTINUE, _))) => {
                 asking = None;

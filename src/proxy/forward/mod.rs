@@ -10,6 +10,7 @@ pub(crate) mod expect;
 pub(crate) mod fallback;
 pub(crate) mod hedge;
 mod late_upload;
+mod linger;
 pub(crate) mod login;
 pub(crate) mod repeat;
 pub(crate) mod reporter;

@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::limit::RequestClass;
+use bellwether_core::overload::Source;
 use bellwether_core::shed::Priority;
 use bellwether_core::{Deadline, Phase, Reason};
 use http::{HeaderName, header};
@@ -25,9 +26,11 @@ use http::{HeaderName, header};
 use crate::admission::{Admission, Entry, check_overload, shed};
 use crate::edge::sticky;
 use crate::request::Request;
+use crate::request::caller::Caller;
 use crate::request::cx::RequestCx;
 use crate::request::enter::Entered;
 use crate::request::fleet;
+use crate::request::hold::{Held, RouteIsFull};
 use bellwether_cluster::{Ask, Cluster, NoPick, Picked};
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::forwarded::Trust;
@@ -50,9 +53,8 @@ pub(crate) fn admit(request: &Request<'_>, cx: &mut RequestCx, headers: &Headers
         cx.refusal.retry_after = Some(Duration::from_secs_f64(1.0 + jitter));
         return Err(reason);
     }
-    cx.seats.route = route
-        .seat(request_class(entered), cx.priority)
-        .ok_or_else(|| shed(&cx.worker, ShedScope::Route, cx.priority, ShedReason::Overflow))?;
+    cx.seats.route = Held::of_route(&cx.worker, route, (request_class(entered), cx.priority))
+        .map_err(|RouteIsFull| shed(&cx.worker, ShedScope::Route, cx.priority, ShedReason::Overflow))?;
     Ok(())
 }
 
@@ -202,8 +204,11 @@ pub(crate) fn may_last(cx: &mut RequestCx, headers: &Headers) {
 const EVENTS: &[u8] = b"text/event-stream";
 
 /// Takes a place at the cluster and picks the endpoint of the first attempt. None if the request has to [`queue`] for that.
-pub(crate) fn enter(cx: &mut RequestCx, cluster: &Cluster, ask: &Ask<'_>) -> Option<Result<Picked, Reason>> {
+pub(crate) fn enter(cx: &mut RequestCx, caller: Caller<'_>, ask: &Ask<'_>) -> Option<Result<Picked, Reason>> {
+    let cluster = caller.cluster;
+    let source = (cluster.is_limited() && cluster.is_contended()).then(|| caller.source(cx));
     let admission = Admission {
+        source,
         operation: cx.operation(),
         named: named_endpoint(cx, cluster),
         worker: &cx.worker,
@@ -211,13 +216,20 @@ pub(crate) fn enter(cx: &mut RequestCx, cluster: &Cluster, ask: &Ask<'_>) -> Opt
         ask,
     };
     let entry = admission.enter()?;
-    Some(take_seat(cx, entry))
+    Some(take_seat(cx, cluster, source, entry))
 }
 
 #[inline]
-fn take_seat(cx: &mut RequestCx, entry: Entry) -> Result<Picked, Reason> {
+fn take_seat(
+    cx: &mut RequestCx,
+    cluster: &Cluster,
+    source: Option<Source>,
+    entry: Entry,
+) -> Result<Picked, Reason> {
     let (seat, picked) = entry.map_err(|no_pick| refused(cx, no_pick))?;
-    cx.upstream.seat = seat;
+    if seat.is_some() || picked.seat.is_some() {
+        cx.upstream.seat = Some(Held::of_cluster(&cx.worker, cluster, seat, source));
+    }
     Ok(picked)
 }
 
@@ -239,14 +251,17 @@ pub(crate) fn refused(cx: &mut RequestCx, no_pick: NoPick) -> Reason {
 /// Waits in the queue of the cluster for a place and an endpoint. That is one of the cluster that is returned, if any.
 pub(crate) async fn queue(
     cx: &mut RequestCx,
-    cluster: &Cluster,
+    caller: Caller<'_>,
     ask: Ask<'_>,
     timeout: Option<Duration>,
 ) -> Result<(Picked, Option<Arc<Cluster>>), Reason> {
     let deadline = timeout.map_or(Deadline::NEVER, |timeout| {
         Deadline::after(cx.upstream.began, timeout)
     });
+    let (cluster, source) = (caller.cluster, caller.source(cx));
+    caller.introduce(cx, source, cluster.state.gate());
     let admission = Admission {
+        source: Some(source),
         operation: cx.operation(),
         // A retry does not go back to the endpoint that has failed.
         named: named_endpoint(cx, cluster).filter(|_| ask.tried.is_empty()),
@@ -261,5 +276,5 @@ pub(crate) async fn queue(
     let waited = admission.wait(deadline).await;
     cx.timeline.end_wait(&cx.worker);
     let (entry, later) = waited?;
-    Ok((take_seat(cx, entry)?, later))
+    Ok((take_seat(cx, cluster, Some(source), entry)?, later))
 }

@@ -21,13 +21,14 @@ use http::{HeaderMap, Method, StatusCode, Uri, Version, header};
 
 use crate::edge::edge_request::EdgeRequest;
 use crate::leader::tie::Tie;
+use crate::request::hold::Held;
 use crate::request::permit::OriginalRouting;
 use crate::request::permit::schedule::ReviewSchedule;
 use crate::request::trace::RequestTrace;
 use crate::request::view::ConnectionView;
 use crate::timeline::LazyTimeline;
 use crate::worker::Worker;
-use bellwether_cluster::{Cluster, ClusterSeat, Endpoint};
+use bellwether_cluster::{Cluster, Endpoint};
 use bellwether_headers::{Headers, TextValue};
 use bellwether_message::cookie::CookieScope;
 use bellwether_message::forwarded::{Scheme, Trust};
@@ -42,7 +43,7 @@ use bellwether_net::PeerInfo;
 use bellwether_net::wheel::Timer;
 use bellwether_snapshot::options::RouteOptions;
 use bellwether_snapshot::rate::RateLimitStatus;
-use bellwether_snapshot::{ClusterId, Route, RouteSeat};
+use bellwether_snapshot::{ClusterId, Route};
 use bellwether_wire::Inbound;
 
 /// One request.
@@ -100,7 +101,7 @@ pub(crate) struct UpstreamState {
     /// cluster of a response that has released its snapshot.
     pub(crate) later_cluster: Option<Arc<Cluster>>,
     /// Place under the limit of the cluster.
-    pub(crate) seat: Option<ClusterSeat>,
+    pub(crate) seat: Option<Held>,
     /// The attempt that waits for its response, as overload protection has noted it.
     pub(crate) sent: Cell<Option<bellwether_core::overload::Sent>>,
     /// Set if the request has passed the limit of an overloaded cluster.
@@ -159,7 +160,7 @@ pub(crate) struct RequestPermit {
 /// Places that a request holds under limits.
 #[derive(Debug, Default)]
 pub(crate) struct Seats {
-    pub(crate) route: Option<RouteSeat>,
+    pub(crate) route: Option<Held>,
     /// The response may turn out to be a stream, which is then counted as one.
     pub(crate) may_be_stream: bool,
 }
@@ -500,7 +501,7 @@ impl RequestCx {
     /// Takes the request out of the adaptive limit.
     pub(crate) fn reclassify_as_stream(&mut self) {
         self.seats.may_be_stream = false;
-        if let Some(seat) = &mut self.upstream.seat {
+        if let Some(seat) = &self.upstream.seat {
             seat.lasts();
         }
     }

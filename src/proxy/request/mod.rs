@@ -2,12 +2,14 @@
 
 pub(crate) mod admit;
 pub(crate) mod breaker;
+pub(crate) mod caller;
 pub(crate) mod cx;
 pub(crate) mod enter;
 pub(crate) mod extras;
 mod fields;
 pub(crate) mod fleet;
 mod further;
+pub(crate) mod hold;
 mod kubelet;
 pub(crate) mod lost;
 pub(crate) mod operation;

@@ -5,14 +5,14 @@
 
 use std::cell::RefCell;
 use std::future::poll_fn;
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_cluster::{Cluster, ClusterState, OverloadOptions, QueueOptions, QueueRejection};
 use bellwether_core::blame::Ending;
-use bellwether_core::overload::{Admission, AttemptEnd, Sent, Slot, Source};
+use bellwether_core::fair::Flow;
+use bellwether_core::overload::{Admission, AttemptEnd, Review, Sent, Slot, Source};
 use bellwether_core::turn::TimeLimit;
 use bellwether_core::{Moment, Phase, Reason};
 use bellwether_headers::Headers;
@@ -20,6 +20,7 @@ use bellwether_telemetry::{ShedReason, ShedScope, WaitKind};
 use http::header;
 
 use crate::admission::{Queued, shed};
+use crate::request::caller::Caller;
 use crate::request::cx::RequestCx;
 use crate::request::view::PROBE_ROUTE;
 use crate::worker::Worker;
@@ -35,14 +36,16 @@ const UNKNOWN_BODY: u64 = 16 << 10;
 #[derive(Debug)]
 pub(crate) struct HeldSlot {
     slot: RefCell<Option<Slot>>,
+    flow: Flow,
     cluster: Arc<ClusterState>,
     worker: Rc<Worker>,
 }
 
 impl Drop for HeldSlot {
     fn drop(&mut self) {
+        let overload = &self.cluster.overload;
+        overload.queue.shares().release(self.flow);
         if let Some(slot) = self.slot.take() {
-            let overload = &self.cluster.overload;
             overload
                 .protection
                 .release(&slot, self.worker.tools.wheel.recent());
@@ -113,27 +116,25 @@ impl RequestCx {
 
     #[cold]
     fn report_attempt(&self, cluster: &Cluster, sent: Sent, end: (AttemptEnd, Duration), now: Moment) {
-        // Responses are learned even while the protection is off, so that it can be switched on during an incident.
-        let is_response = matches!(end.0, AttemptEnd::Success | AttemptEnd::Error);
-        if self.route == Some(PROBE_ROUTE) || (!is_response && cluster.options().overload.is_none()) {
+        if self.route == Some(PROBE_ROUTE) {
             return;
         }
         let overload = &cluster.state.overload;
-        let slot = self.upstream.slot.as_ref().and_then(|held| held.slot.take());
-        let endpoints = u32::try_from(cluster.endpoints.len()).unwrap_or(u32::MAX);
-        let waiting = || cluster.awaited_responses();
-        overload
-            .protection
-            .record((sent, self.source()), slot, end, (endpoints, waiting), now);
-        overload.queue.freed();
-    }
-
-    fn source(&self) -> Source {
-        let address = match self.client_ip {
-            IpAddr::V4(address) => address.to_ipv6_mapped(),
-            IpAddr::V6(address) => address,
-        };
-        Source::new(self.page(), address.to_bits())
+        // Only the queue tells callers apart.
+        let source = Source::new(self.page(), 0);
+        let is_response = matches!(end.0, AttemptEnd::Success | AttemptEnd::Error);
+        // The status needs the attempts even while the protection is off, and it may be switched on during an incident.
+        if is_response || cluster.options().overload.is_some() {
+            let slot = self.upstream.slot.as_ref().and_then(|held| held.slot.take());
+            let endpoints = u32::try_from(cluster.endpoints.len()).unwrap_or(u32::MAX);
+            (overload.protection).record((sent, source), slot, end, (endpoints, || 0), now);
+            overload.queue.freed();
+        } else {
+            overload.protection.observe((sent, source), end, now);
+        }
+        if !is_response {
+            (overload.protection).name_operation(source, self.method.as_str(), self.uri.path(), now);
+        }
     }
 
     /// True if the request has passed the limit of an overloaded cluster, and others wait there. A retry would then take the
@@ -144,28 +145,28 @@ impl RequestCx {
     }
 
     /// Waits until the overload protection of the cluster lets the request pass.
-    pub(crate) async fn pass_overload_limit(
-        &mut self,
-        cluster: &Cluster,
-        headers: &Headers,
-    ) -> Result<(), Reason> {
+    pub(crate) async fn pass_overload_limit(&mut self, caller: Caller<'_>) -> Result<(), Reason> {
+        let Caller { cluster, headers, .. } = caller;
         let Some(options) = cluster.options().overload else {
             return Ok(());
         };
         // The kubelet would restart a pod whose probe is shed, which only adds to the overload of the others.
-        let now = self.worker.tools.wheel.now();
-        if self.route == Some(PROBE_ROUTE) || !cluster.state.overload.protection.covers(self.source(), now) {
+        let (source, now) = (caller.source(self), self.worker.tools.wheel.now());
+        if self.route == Some(PROBE_ROUTE) || !cluster.state.overload.protection.covers(source, now) {
             return Ok(());
         }
+        caller.introduce(self, source, &cluster.state.overload.queue);
         self.phase.set(Phase::Queue);
         self.timeline.begin_wait(&self.worker, WaitKind::Queue);
         let waited = self
-            .wait_for_slot(cluster, options, self.queued_size(headers))
+            .wait_for_slot(cluster, source, options, self.queued_size(headers))
             .await;
         self.timeline.end_wait(&self.worker);
         match waited {
             Ok(slot) => {
+                cluster.state.overload.queue.shares().take(source.flow());
                 self.upstream.slot = Some(Box::new(HeldSlot {
+                    flow: source.flow(),
                     slot: RefCell::new(slot),
                     cluster: Arc::clone(&cluster.state),
                     worker: Rc::clone(&self.worker),
@@ -193,6 +194,7 @@ impl RequestCx {
     async fn wait_for_slot(
         &self,
         cluster: &Cluster,
+        source: Source,
         options: OverloadOptions,
         bytes: u64,
     ) -> Result<Option<Slot>, NotAdmitted> {
@@ -213,18 +215,23 @@ impl RequestCx {
             worker,
             is_admitted: false,
         };
-        let source = self.source();
         let retry = wheel.timer();
-        let admitted = overload.queue.wait(queue_options, wheel, || {
-            match cluster.admit_under_overload(source, since, wheel.now()) {
-                Admission::Wait => {
-                    retry.set(wheel.now().plus(RETRY_INTERVAL));
-                    None
+        let admitted = overload
+            .queue
+            .wait_fairly(source.flow(), queue_options, wheel, || {
+                match cluster.admit_under_overload(source, since, wheel.now()) {
+                    Admission::Wait => {
+                        retry.set(wheel.now().plus(RETRY_INTERVAL));
+                        None
+                    }
+                    Admission::HeldBack => {
+                        overload.queue.shares().hold_back(source.flow());
+                        None
+                    }
+                    Admission::Granted(slot) => Some(Some(slot)),
+                    _ => Some(None),
                 }
-                Admission::Granted(slot) => Some(Some(slot)),
-                _ => Some(None),
-            }
-        });
+            });
         // Nobody is woken when a slot expires. So the request that was last refused wakes the next in line a little later.
         let limit = poll_fn(|task| {
             if retry.poll_expired(task).is_ready() {
@@ -233,16 +240,19 @@ impl RequestCx {
             }
             self.poll_limit(task)
         });
-        let shed = async {
-            while let Some(due) = overload.protection.sheds_at(since, wheel.now())
-                && options.queue_timeout.is_none()
-            {
-                if due <= wheel.now() {
-                    return;
+        let review = async {
+            loop {
+                match overload.protection.review(source, since, wheel.now()) {
+                    Review::Send => return Ok(()),
+                    Review::Shed(_) if options.queue_timeout.is_none() => {
+                        return Err(NotAdmitted::Shed(ShedReason::Overload));
+                    }
+                    Review::Wait(next) | Review::Shed(next) => wheel.sleep_until(next).await,
                 }
-                wheel.sleep_until(due).await;
+                if overload.queue.shares().reconsider(source.flow()) {
+                    overload.queue.freed();
+                }
             }
-            std::future::pending::<()>().await;
         };
         let slot = tokio::select! {
             biased;
@@ -251,7 +261,7 @@ impl RequestCx {
                 QueueRejection::Late => NotAdmitted::Shed(ShedReason::QueueTimeout),
             })?,
             limit = limit => return Err(NotAdmitted::TimedOut(limit)),
-            () = shed => return Err(NotAdmitted::Shed(ShedReason::Overload)),
+            reviewed = review => reviewed.map(|()| None)?,
         };
         waiting.is_admitted = true;
         Ok(slot)

@@ -15,9 +15,9 @@ use bellwether_core::{Moment, Reason};
 use bytes::Bytes;
 
 use crate::request::cx::RequestCx;
+use crate::request::hold::Held;
 use crate::request::view::RequestSource;
-use bellwether_cluster::ClusterSeat;
-use bellwether_snapshot::{Route, RouteSeat};
+use bellwether_snapshot::Route;
 
 impl RequestCx {
     /// Starts the time limits of the route.
@@ -146,8 +146,8 @@ impl RequestCx {
             level,
             of_listener,
             of_client,
-            is_full: self.seats.route.as_ref().is_some_and(RouteSeat::is_last)
-                || self.upstream.seat.as_ref().is_some_and(ClusterSeat::is_last)
+            is_full: self.seats.route.as_ref().is_some_and(Held::is_last)
+                || self.upstream.seat.as_ref().is_some_and(Held::is_last)
                 || cluster.is_some_and(|cluster| cluster.state.gate().waiting() > 0),
         }
     }

@@ -608,6 +608,7 @@ impl ConnectionCx {
             cluster,
             ask,
             named: None,
+            source: None,
         };
         let (entry, later) = match admission.enter() {
             Some(entry) => (entry, None),

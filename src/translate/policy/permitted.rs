@@ -98,7 +98,7 @@ pub(super) const CLUSTER: Blocks = &[
     (
         "cluster",
         "load_balancing sticky protocol proxy_protocol health_check outlier_detection panic slow_start connect_timeout \
-         connection_pool limits adaptive_concurrency overload_protection retry_budget leader",
+         connection_pool limits adaptive_concurrency overload_protection tenant retry_budget leader",
     ),
     (
         "cluster.load_balancing",

@@ -189,6 +189,15 @@ impl<B: Content> Http1Exchange<B> {
         }
     }
 
+    /// Closes the sending side, which tells the endpoint that nobody waits any more. Its response can still be read.
+    ///
+    /// # Errors
+    /// The connection is broken.
+    #[doc(hidden)]
+    pub fn poll_half_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        tokio::io::AsyncWrite::poll_shutdown(std::pin::Pin::new(&mut self.connection.io), cx)
+    }
+
     /// Prepares for what follows a response head.
     fn accept(&mut self, response: ResponseHead) -> Result<ReceivedHead, ExchangeError> {
         let ResponseHead { status, headers, .. } = response;

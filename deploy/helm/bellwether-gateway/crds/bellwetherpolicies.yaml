@@ -240,7 +240,11 @@ spec:
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     overload_protection:
-                      description: "When most clients give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time."
+                      description: "When all clients of an operation give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time."
+                      nullable: true
+                      x-kubernetes-preserve-unknown-fields: true
+                    tenant:
+                      description: "The request attribute that names the caller, such as `header:x-tenant`, so that [queues](overload.md#share-the-service-between-callers) can give each caller a fair share. Of a list, the first attribute that the request has counts. Without one, the caller is the client's mesh identity or address."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     retry_budget:

@@ -309,6 +309,11 @@ impl AttemptGuard {
         }
     }
 
+    /// The cluster, and the index of the endpoint in it.
+    pub(crate) fn endpoint(&self) -> (Arc<Cluster>, usize) {
+        (Arc::clone(&self.cluster), self.index)
+    }
+
     /// Address of the endpoint.
     pub(crate) fn address(&self) -> &SocketAddress {
         &self.cluster.endpoints[self.index].address

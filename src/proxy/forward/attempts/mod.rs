@@ -46,6 +46,7 @@ use crate::leader::GroupRequest;
 use crate::leader::tie::{Tie, while_tied};
 use crate::request::Request;
 use crate::request::admit;
+use crate::request::caller::Caller;
 use crate::request::cx::RequestCx;
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, AwaitingReturn, Cluster, Picked, Tried};
@@ -78,7 +79,7 @@ pub(crate) async fn attempts(
     forwarding.admit(cx)?;
     // A tunnel never occupies the server's queue for long, and its client cannot try again as cheaply.
     if forwarding.cluster.state.overload.protection.is_engaged() && request.entered.upgrade.is_none() {
-        Box::pin(cx.pass_overload_limit(forwarding.cluster, forwarding.head.headers)).await?;
+        Box::pin(cx.pass_overload_limit(forwarding.caller())).await?;
         if forwarding.group_request.is_none() && cx.upstream.cluster != Some(ClusterId::CALLED) {
             forwarding.follow_new_endpoints(cx, &later);
         }
@@ -320,7 +321,7 @@ impl<'a> Forwarding<'a> {
         if self.is_admitted {
             return self.pick_again(cx);
         }
-        let picked = admit::enter(cx, self.cluster, &self.ask(cx, cx.priority))?;
+        let picked = admit::enter(cx, self.caller(), &self.ask(cx, cx.priority))?;
         self.is_admitted = true;
         Some(picked.map(|picked| (picked, Freshness::Any)))
     }
@@ -340,7 +341,7 @@ impl<'a> Forwarding<'a> {
             .as_ref()
             .map(|group_request| &group_request.placement);
         let Some(picked) =
-            while_placed(placement, admit::queue(cx, self.cluster, ask, self.time_limit)).await
+            while_placed(placement, admit::queue(cx, self.caller(), ask, self.time_limit)).await
         else {
             cx.timeline.end_wait(&cx.worker);
             return None;
@@ -404,6 +405,15 @@ impl<'a> Forwarding<'a> {
             (Err(no_pick), LastResult::None) => Err(admit::refused(cx, no_pick)),
             (Err(_), LastResult::Failure(reason)) => Err(*reason),
         })
+    }
+
+    #[inline]
+    fn caller(&self) -> Caller<'_> {
+        Caller {
+            request: self.request,
+            cluster: self.cluster,
+            headers: self.head.headers,
+        }
     }
 
     fn ask(&self, cx: &RequestCx, priority: Priority) -> Ask<'_> {
@@ -624,6 +634,12 @@ impl<'a> Forwarding<'a> {
             _ => RetryResult::Failure,
         };
         self.count_retry(cx, result);
+        if let Some(held) = &cx.seats.route {
+            held.answered();
+        }
+        if let Some(held) = &cx.upstream.seat {
+            held.answered();
+        }
         if self.group_request.is_some() {
             self.tie_response(cx, &response);
         }

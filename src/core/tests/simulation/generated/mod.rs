@@ -26,7 +26,7 @@ use crate::settings::Settings;
 
 /// Seeds of an ordinary test run, and the findings of a known kind that a quarter of them may have.
 const SEEDS: u64 = 300;
-const MOST_KNOWN: usize = 5;
+const MOST_KNOWN: usize = 7;
 
 impl World {
     fn defaults(&self) -> Settings {

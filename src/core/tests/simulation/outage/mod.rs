@@ -266,7 +266,6 @@ fn a_service_that_hung_is_back_although_calls_and_probes_still_wait() {
 }
 
 #[test]
-#[ignore = "known fault: a request that hangs keeps the only slot of the overload protection until it times out"]
 fn a_service_that_hung_is_back_as_soon_with_overload_protection() {
     let scene = hang(0, behind(BreakerSettings::default()));
     let lost = scene.percent(0, 47.0..60.0, |end| end != End::Good);

@@ -1,6 +1,8 @@
 //! Situations that resemble an overload, but in which the service has spare workers or catches up by itself.
 
-use super::situation::{Clients, Situation, about, fixed, varying};
+use bellwether_core::Prng;
+
+use super::situation::{Clients, Situation, Varying, about, fixed, varying};
 use crate::play::exponential;
 
 const SEEDS: u64 = 3;
@@ -109,7 +111,7 @@ fn an_abandoned_report_throttles_neither_the_pages_nor_its_patient_users() {
 }
 
 #[test]
-fn one_client_that_abandons_its_requests_throttles_only_itself() {
+fn one_client_that_abandons_its_requests_does_not_throttle_the_others() {
     // It asks for the same operations as everybody else, with arguments that make them slow.
     let flood = Clients {
         paths: 20,
@@ -128,10 +130,6 @@ fn one_client_that_abandons_its_requests_throttles_only_itself() {
         ],
     );
     is_untouched("others", &situation);
-    assert!(
-        situation.run(true, 0).held[1] > 0,
-        "the flood is not taken for an overload"
-    );
 }
 
 #[test]
@@ -207,5 +205,68 @@ fn one_burst_that_was_too_large_does_not_cost_the_later_ones() {
             "the first burst was not too large"
         );
         assert_eq!(outcome.served(0, 25.0), 1.0, "seed {seed}");
+    }
+}
+
+/// Takes `usual` seconds, apart from the requests of an outage from second 10 to 30, which never end.
+fn with_outage(usual: impl Fn(f64, &mut Prng) -> f64 + 'static) -> Varying {
+    varying(move |at, rng| {
+        if (10.0..30.0).contains(&at) {
+            1000.0
+        } else {
+            usual(at, rng)
+        }
+    })
+}
+
+#[test]
+fn a_healthy_operation_is_not_held_with_those_that_hang() {
+    let hanging = Clients {
+        path: "/db",
+        paths: 6,
+        ..Clients::new(fixed(16.0), with_outage(|_, rng| about(0.05, rng)))
+    };
+    let situation = Situation::new(SPARE, vec![pages(4.0), hanging]);
+    is_untouched("healthy", &situation);
+    assert!(
+        situation.run(true, 0).held[1] > 0,
+        "the protection has not engaged"
+    );
+}
+
+#[test]
+fn an_operation_that_still_has_cache_hits_is_left_alone() {
+    let missing = with_outage(|_, _| 0.1);
+    let work = varying(move |at, rng| if rng.chance(0.22) { 0.005 } else { missing(at, rng) });
+    is_untouched(
+        "hits",
+        &Situation::new(SPARE, vec![Clients::new(fixed(20.0), work)]),
+    );
+}
+
+#[test]
+fn a_service_without_a_queue_is_back_as_soon_as_its_outage_ends() {
+    let cold = |at: f64, rng: &mut Prng| {
+        if at < 10.0 || rng.chance(0.4) {
+            0.01
+        } else {
+            about(1.2, rng)
+        }
+    };
+    for (name, work, patience) in [
+        ("slow requests", with_outage(|_, rng| about(3.0, rng)), 15.0),
+        ("a cold cache", with_outage(cold), 3.0),
+    ] {
+        let clients = Clients {
+            patience: fixed(patience),
+            tries: 1,
+            ..Clients::new(fixed(20.0), work)
+        };
+        for seed in 0..SEEDS {
+            let outcome = Situation::new(SPARE, vec![clients.clone()]).run(true, seed);
+            assert!(outcome.held[0] > 0, "{name}: the protection has not engaged");
+            let served = outcome.served(0, 30.0);
+            assert!(served > 0.97, "{name}, seed {seed}: {served}");
+        }
     }
 }

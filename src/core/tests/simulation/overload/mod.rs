@@ -9,7 +9,7 @@
 //! cargo test -p bellwether-core --test simulation overload:: -- --nocapture
 //! ```
 
-mod chain;
 mod harmless;
 mod overloads;
 mod situation;
+mod steps;

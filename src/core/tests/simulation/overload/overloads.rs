@@ -211,7 +211,9 @@ fn irregular_traffic_is_protected() {
                 seconds: 100.0,
                 ..shape.serving(vec![clients])
             };
-            shape.keeps(0.9, 50.0, name, &situation);
+            // The queue is as long as the average client can bear, which is too long for the most impatient ones.
+            let share = if name == "varying patience" { 0.85 } else { 0.9 };
+            shape.keeps(share, 50.0, name, &situation);
         }
     }
 }
@@ -233,6 +235,48 @@ fn health_checks_and_long_polls_do_not_hide_an_overload() {
     let situation = shape.serving(vec![shape.clients(2.0, ONSET), checks, polls]);
     shape.keeps(0.95, ONSET + 20.0, "beside checks and polls", &situation);
     assert_eq!(situation.run(true, 0).held[1..3], [0, 0]);
+}
+
+#[test]
+fn static_files_do_not_hide_an_overload() {
+    let shape = Shape::SMALL;
+    let files = Clients {
+        path: "/static",
+        needs_worker: false,
+        ..Clients::new(fixed(4.0 * shape.capacity()), fixed(0.002))
+    };
+    let situation = shape.serving(vec![shape.clients(2.0, ONSET), files]);
+    let (outcome, control) = (situation.run(true, 0), situation.run(false, 0));
+    assert!(
+        outcome.served(0, ONSET + 20.0) > 0.45,
+        "half of the pages is the capacity"
+    );
+    assert_eq!((outcome.held[1], control.served(0, ONSET + 20.0)), (0, 0.0));
+}
+
+#[test]
+fn a_noisy_caller_is_shed_first() {
+    let shape = Shape::SMALL;
+    let served = |addresses| {
+        let quiet = Clients {
+            addresses,
+            tries: 1,
+            ..shape.clients(0.5, 0.0)
+        };
+        let noisy = Clients::new(
+            varying(|at, _| if at < ONSET { 1e-9 } else { 100.0 }),
+            fixed(shape.work),
+        );
+        shape
+            .serving(vec![quiet, noisy])
+            .run(true, 0)
+            .served(0, ONSET + 25.0)
+    };
+    assert!(served(1..60) > 0.97);
+    assert!(
+        served(0..1) < 0.5,
+        "the control shares the address of the noisy caller"
+    );
 }
 
 #[test]

@@ -3,21 +3,22 @@
 use std::time::Duration;
 
 use bellwether_core::Moment;
+use bellwether_core::fair::{Flow, Shares};
 use bellwether_core::line::{Line, Spot};
-use bellwether_core::overload::{self, AttemptEnd, Protection, Sent, Slot, Source};
+use bellwether_core::overload::{self, AttemptEnd, Protection, Review, Sent, Slot, Source};
 
 use super::{Event, Request, Sim};
 
 /// Time after which the first request in the queue asks for a slot again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
-/// The default of `limits.max_queue`.
-const MAX_QUEUE: usize = 1024;
+const MAX_QUEUE: usize = overload::DEFAULT_QUEUE as usize;
 
 /// The protection of one proxy, and the requests that it holds.
 #[derive(Default)]
 pub(super) struct Overload {
     pub(super) protection: Protection,
-    queue: Line<u32>,
+    queue: Line<(u32, Flow)>,
+    shares: Box<Shares>,
     /// Time at which the queue asks again.
     asks_at: Moment,
 }
@@ -50,27 +51,33 @@ impl Sim {
     pub(super) fn pass_overload_limit(&mut self, id: u32, mut request: Box<Request>) {
         let now = self.now;
         let Overload {
-            protection, queue, ..
+            protection,
+            queue,
+            shares,
+            ..
         } = &mut self.proxy.overload;
         if !protection.is_engaged() || !protection.covers(source(&request), now) {
             return self.next(id, request);
         }
+        let (waiter, priority) = ((id, source(&request).flow()), request.order.priority);
         let mut displaced = None;
-        let joined = queue.push(
-            id,
-            request.order.priority,
-            Moment::FAR_FUTURE,
-            MAX_QUEUE,
-            now,
-            |other| displaced = Some(other),
-        );
+        let mut join = |queue: &mut Line<_>| {
+            queue.push(waiter, priority, Moment::FAR_FUTURE, MAX_QUEUE, now, |other| {
+                displaced = Some(other)
+            })
+        };
+        let mut heavier = None;
+        let joined = join(queue).or_else(|_| {
+            heavier = queue.displace(priority, &waiter, |(_, flow)| shares.rank(*flow));
+            join(queue)
+        });
         let Ok(spot) = joined else {
             protection.count_shed(now);
             return self.end(id, request, "overload");
         };
         request.admission.stage = Stage::Held(spot);
         self.requests[id as usize] = Some(request);
-        if let Some(other) = displaced {
+        if let Some((other, _)) = displaced.or(heavier) {
             let request = self.take(other).expect("a request leaves the queue when it ends");
             self.end(other, request, "overload");
         }
@@ -83,7 +90,11 @@ impl Sim {
 
     pub(super) fn admit_held(&mut self) {
         let now = self.now;
-        while let Some((spot, &id)) = self.proxy.overload.queue.next(now, |_| {}) {
+        loop {
+            let Overload { queue, shares, .. } = &mut self.proxy.overload;
+            let Some((spot, &(id, flow))) = queue.next_by(now, |_| {}, |(_, flow)| shares.rank(*flow)) else {
+                return;
+            };
             let mut request = self.take(id).expect("a request leaves the queue when it ends");
             let serving = (self.servers.len() - self.out().len()) as u32;
             let protection = &self.proxy.overload.protection;
@@ -96,6 +107,11 @@ impl Sim {
             ) {
                 overload::Admission::Granted(slot) => Some(slot),
                 overload::Admission::Free => None,
+                overload::Admission::HeldBack => {
+                    self.proxy.overload.shares.hold_back(flow);
+                    self.requests[id as usize] = Some(request);
+                    continue;
+                }
                 _ => {
                     self.requests[id as usize] = Some(request);
                     if self.proxy.overload.asks_at <= now {
@@ -106,26 +122,37 @@ impl Sim {
                 }
             };
             self.proxy.overload.queue.remove(spot);
+            self.proxy.overload.shares.take(flow);
             request.admission.stage = Stage::Passed(slot);
             self.next(id, request);
         }
     }
 
-    /// Refuses a held request whose time is over, or looks at it again when it will be.
+    /// Sends or refuses a held request, or looks at it again later.
     pub(super) fn shed(&mut self, id: u32) {
         let Some(request) = self.requests[id as usize].as_deref() else {
             return;
         };
-        if !matches!(request.admission.stage, Stage::Held(_)) {
+        let Stage::Held(spot) = request.admission.stage else {
             return;
+        };
+        let (source, arrived) = (source(request), request.arrived);
+        if self.proxy.overload.shares.reconsider(source.flow()) {
+            self.wake_queue();
         }
-        match self.proxy.overload.protection.sheds_at(request.arrived, self.now) {
-            Some(due) if due <= self.now => {
+        match (self.proxy.overload.protection).review(source, arrived, self.now) {
+            Review::Wait(until) => self.schedule(until.since(self.now), Event::Shed(id)),
+            Review::Shed(_) => {
                 let request = self.take(id).expect("it is held");
                 self.end(id, request, "overload");
             }
-            Some(due) => self.schedule(due.since(self.now), Event::Shed(id)),
-            None => {}
+            Review::Send => {
+                let mut request = self.take(id).expect("it is held");
+                self.proxy.overload.queue.remove(spot);
+                self.proxy.overload.shares.take(source.flow());
+                request.admission.stage = Stage::Passed(None);
+                self.next(id, request);
+            }
         }
     }
 
@@ -147,24 +174,8 @@ impl Sim {
             Stage::Passed(slot) => slot.take(),
             Stage::Unlimited | Stage::Held(_) => None,
         };
-        // The shell reports an abandoned attempt after it has stopped counting it.
-        let own = u32::from(!is_response);
-        let waiting = || {
-            proxy
-                .endpoints
-                .iter()
-                .map(|endpoint| endpoint.load.waiting())
-                .sum::<u32>()
-                - own
-        };
         let listed = self.servers.iter().filter(|server| server.listed).count() as u32;
-        protection.record(
-            (sent, source(request)),
-            slot,
-            (end, waited),
-            (listed, waiting),
-            now,
-        );
+        protection.record((sent, source(request)), slot, (end, waited), (listed, || 0), now);
         self.wake_queue();
     }
 
@@ -176,11 +187,14 @@ impl Sim {
                 overload.queue.remove(spot);
                 overload.protection.count_shed(self.now);
             }
-            Stage::Passed(Some(slot)) => {
-                overload.protection.release(&slot, self.now);
-                self.wake_queue();
+            Stage::Passed(slot) => {
+                overload.shares.release(source(request).flow());
+                if let Some(slot) = slot {
+                    overload.protection.release(&slot, self.now);
+                    self.wake_queue();
+                }
             }
-            Stage::Unlimited | Stage::Passed(None) => {}
+            Stage::Unlimited => {}
         }
         request.admission.was_held
     }

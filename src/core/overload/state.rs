@@ -1,0 +1,202 @@
+//! Passes the end of each attempt on to the operations, the evidence and the limit, and switches the protection on and off.
+
+use std::time::Duration;
+
+use super::evidence::{Evidence, STALE, Wasted};
+use super::growth::{Growth, Rise};
+use super::limit::{Episode, Service, Verdict};
+use super::operations::{Operation, Operations};
+use super::{AttemptEnd, Slot};
+use crate::blame::{FIRST_LOOK, is_far_longer, was_patient};
+use crate::moment::Moment;
+use crate::pages::Page;
+
+/// Seconds that the responses to patient clients have to gain per second to show a queue.
+const QUEUE_GROWTH: f32 = 0.25;
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) operations: Operations,
+    pub(super) growth: Option<Growth>,
+    evidence: Option<Evidence>,
+    pub(super) episode: Option<Episode>,
+    /// The responses that patient clients still get from starving operations, since they last failed to get slower.
+    late: Option<Rise>,
+    /// Time by which the last episode had let go of its requests. They have used up some of their clients' patience in its queue.
+    released: Moment,
+    /// End of the time in which every response is recorded, because any of them may refute the evidence.
+    pub(super) suspicious_until: Moment,
+}
+
+/// What it means that a request was given up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Abandonment {
+    /// It is normal for its operation, or the service had no more requests than usual.
+    Ordinary,
+    /// It waited unusually long, but later requests for its operation have been served.
+    Overtaken,
+    /// A queue at the service would explain it.
+    Starved,
+}
+
+impl State {
+    pub(super) fn expire(&mut self, now: Moment) {
+        self.episode.take_if(|episode| episode.is_over(now));
+        self.evidence.take_if(|evidence| evidence.is_stale(now));
+    }
+
+    /// True if a request that `arrived` at that time has to wait for a slot.
+    pub(super) fn holds(&self, page: Page, arrived: Moment, now: Moment) -> bool {
+        self.episode.as_ref().is_some_and(|episode| {
+            self.operations.is_starving(page, episode.began()) && !episode.is_outwaited(arrived, now)
+        })
+    }
+
+    /// Takes a sample of the good responses.
+    pub(super) fn learn(&mut self, page: Page, took: Duration, ahead: u32, now: Moment) {
+        self.operations.rare.normal.learn(took, ahead, now);
+        let own = &mut self.operations.remember(page, now).normal;
+        own.learn(took, ahead, now);
+        let own = *own;
+        let normal = if own.is_rare() {
+            self.operations.rare.normal
+        } else {
+            own
+        };
+        let time = normal.time().unwrap_or(took);
+        if took > 2 * time + FIRST_LOOK && !normal.copes_with(ahead) {
+            self.growth = Some(Growth::after(
+                self.growth,
+                (took, ahead),
+                (time, normal.workers()),
+                now,
+            ));
+        }
+    }
+
+    pub(super) fn answered(
+        &mut self,
+        (sent, page): (Moment, Page),
+        slot: Option<&Slot>,
+        (end, took): (AttemptEnd, Duration),
+        now: Moment,
+    ) {
+        let since = self.episode.as_ref().map_or(Moment::ZERO, Episode::began);
+        let was_starving = self.operations.is_starving(page, since);
+        let patience = (self.episode.as_ref().map(Episode::patience))
+            .or_else(|| self.evidence.as_ref().map(Evidence::patience));
+        let is_late = patience.is_some_and(|patience| patience.is_exceeded_by(took));
+        if let Some(episode) = self.episode.as_mut().filter(|_| was_starving || slot.is_some()) {
+            episode.count_response(end, now);
+            if episode.answered(slot, sent, took, now) == Verdict::LimitDoesNotHelp {
+                self.released = now.plus(episode.patience().mean / 8);
+                self.episode = None;
+            }
+        }
+        let operation = self.operations.remember(page, now);
+        operation.respond();
+        if is_late {
+            if was_starving {
+                let rise = self.late.filter(|late| late.continues(took, QUEUE_GROWTH, now));
+                if let Some(evidence) = &mut self.evidence {
+                    evidence.answered_late(rise.is_some());
+                }
+                self.late = rise.or(Some(Rise { at: now, took }));
+            }
+            return;
+        }
+        // While the limit is what keeps an operation served, the operation has to stay under it.
+        let is_limited = self
+            .episode
+            .as_ref()
+            .is_some_and(|episode| !episode.is_draining());
+        let mut serve = |operation: &mut Operation| {
+            if operation.serve(sent) && !is_limited {
+                operation.starved = None;
+                self.evidence = None;
+            }
+        };
+        serve(operation);
+        if operation.normal.is_rare() {
+            serve(&mut self.operations.rare);
+        }
+    }
+
+    /// Judges a request that was given up, and notes it for its operation.
+    pub(super) fn classify(
+        &mut self,
+        wasted: &Wasted,
+        page: Page,
+        end: AttemptEnd,
+        now: Moment,
+    ) -> Abandonment {
+        let (sent, waited) = (wasted.sent.at, wasted.waited);
+        let known = self.operations.get(page).map(|operation| operation.normal);
+        let normal = known.unwrap_or(self.operations.rare.normal);
+        let is_late = was_patient(waited, known.and_then(|known| known.time()))
+            // A short deadline is meant seriously, unlike a quick disconnect.
+            || (end == AttemptEnd::TimedOut && is_far_longer(waited, normal.time()));
+        if !is_late && waited < FIRST_LOOK {
+            return Abandonment::Ordinary;
+        }
+        // An operation that is abandoned again and again, and has never been answered, is a long poll or a slow report. One that
+        // is seen for the first time is more likely another article or product, so it is judged like the rest of the service.
+        let overdue_after = normal.time().filter(|time| is_late && waited > *time);
+        let is_unusual = overdue_after.is_some() && !normal.copes_with(wasted.sent.ahead);
+        let is_rare = known.is_none_or(|known| known.is_rare());
+        let is_rare_one_served = is_rare && self.operations.rare.has_overtaken(sent);
+        let operation = self.operations.remember(page, now);
+        let is_overtaken = operation.has_overtaken(sent) || (is_unusual && is_rare_one_served);
+        if !is_overtaken {
+            // A slow report is no evidence of an overload. But it may be what occupies the workers, so it waits with the rest.
+            operation.starved = operation.starved.max(Some(sent));
+            operation.unanswered = operation.unanswered.saturating_add(1);
+            if let Some(time) = overdue_after {
+                operation.count_abandoned(waited, time, now);
+            }
+        }
+        if overdue_after.is_some() {
+            self.suspicious_until = now.plus(STALE);
+        }
+        if !is_unusual {
+            return Abandonment::Ordinary;
+        }
+        if is_overtaken {
+            return Abandonment::Overtaken;
+        }
+        if is_rare {
+            self.operations.rare.starved = self.operations.rare.starved.max(Some(sent));
+        }
+        Abandonment::Starved
+    }
+
+    pub(super) fn abandoned(
+        &mut self,
+        (wasted, page): (&Wasted, Page),
+        slot: Option<&Slot>,
+        abandonment: Abandonment,
+        endpoints: u32,
+        now: Moment,
+    ) {
+        let own = self.operations.get(page).map(|operation| operation.normal);
+        let normal = own
+            .filter(|own| !own.is_rare())
+            .unwrap_or(self.operations.rare.normal);
+        let service = Service { normal, endpoints };
+        if let Some(episode) = &mut self.episode {
+            if slot.is_some() || abandonment == Abandonment::Starved {
+                episode.abandoned(slot, wasted.waited, service, now);
+            }
+        } else if abandonment == Abandonment::Starved && wasted.sent.at >= self.released {
+            let evidence = self.evidence.get_or_insert_with(|| Evidence::new(now));
+            evidence.add(wasted, now);
+            // Patient clients have something to lose, unless their responses have been getting slower for as long as one takes.
+            let are_all_lost = self.late.is_none_or(|late| now.since(late.at) >= late.took);
+            if are_all_lost && evidence.suffices(wasted, &normal) {
+                let offered = wasted.sent_per_second();
+                self.episode = Some(Episode::new(service, evidence.patience(), offered, now));
+                self.evidence = None;
+            }
+        }
+    }
+}

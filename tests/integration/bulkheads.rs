@@ -1,0 +1,293 @@
+//! Configured limits as bulkheads: they bound the work at a server, and keep one operation or caller from starving the others.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use crate::support::client::{Client, ask, get, request};
+use crate::support::proxy::{Proxy, proxy, with};
+use crate::support::upstream::Upstream;
+use crate::support::{eventually, eventually_async};
+
+/// A wait that is no quick change of mind.
+const PATIENCE: Duration = Duration::from_millis(1100);
+
+/// What a server does when it is told that the client of a stuck request has left.
+#[derive(Clone, Copy, PartialEq)]
+enum WhenTold {
+    GoesOn,
+    Closes,
+}
+
+/// Responds at once, except to requests with `x-stuck`, of which each needs a permit to finish.
+struct Server {
+    upstream: Upstream,
+    finishes: Arc<Semaphore>,
+    told: Arc<AtomicUsize>,
+}
+
+impl Server {
+    fn start(when_told: WhenTold) -> Self {
+        let (finishes, told) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
+        let shared = (Arc::clone(&finishes), Arc::clone(&told));
+        let upstream = Upstream::each(move |mut peer| {
+            let (finishes, told) = shared.clone();
+            async move {
+                while let Some(request) = peer.request().await? {
+                    if request.fields.has("x-stuck") {
+                        tokio::select! {
+                            permit = finishes.acquire() => permit.unwrap().forget(),
+                            _ = peer.head() => {
+                                told.fetch_add(1, Ordering::SeqCst);
+                                if when_told == WhenTold::Closes {
+                                    return Ok(());
+                                }
+                                finishes.acquire().await.unwrap().forget();
+                            }
+                        }
+                    }
+                    // The proxy may have stopped waiting.
+                    drop(peer.answer(&request, 200, "", b"ok").await);
+                }
+                Ok(())
+            }
+        });
+        Self {
+            upstream,
+            finishes,
+            told,
+        }
+    }
+
+    async fn behind(&self, route: &str, cluster: &str) -> Proxy {
+        proxy(&with(route, cluster, &[self.upstream.address()])).await
+    }
+
+    /// Sends a request that gets stuck at the server.
+    async fn stick(&self, proxy: &Proxy, path: &str, fields: &str) -> Client {
+        let before = self.upstream.requests();
+        let client = send(proxy, path, fields).await;
+        eventually("the request is at the server", || {
+            self.upstream.requests() > before
+        })
+        .await;
+        client
+    }
+
+    async fn is_told(&self, times: usize) {
+        eventually("the server is told", || self.told.load(Ordering::SeqCst) == times).await;
+    }
+}
+
+async fn send(proxy: &Proxy, path: &str, fields: &str) -> Client {
+    let mut client = Client::connect(proxy.web()).await;
+    let fields = format!("x-stuck: 1\r\n{fields}");
+    client.send(request("GET", path, &fields, b"")).await;
+    client
+}
+
+async fn queue_holds(proxy: &Proxy, count: u32) {
+    eventually_async("requests wait in the proxy", || async {
+        proxy.metrics().await.sum("bellwether_upstream_queue_length", &[]) == f64::from(count)
+    })
+    .await;
+}
+
+async fn is_served_again(proxy: &Proxy, path: &str) {
+    eventually_async("the slot is free", || async {
+        get(proxy.web(), path).await.status == 200
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn an_abandoned_request_keeps_its_slot_until_the_server_has_finished() {
+    for (route, cluster) in [
+        ("    max_in_flight: 1\n", ""),
+        ("", "    limits: { max_in_flight: 1, max_queue: 0 }\n"),
+        (
+            "",
+            "    limits: { max_in_flight_per_endpoint: 1, max_queue: 0 }\n",
+        ),
+    ] {
+        let server = Server::start(WhenTold::GoesOn);
+        let proxy = server.behind(route, cluster).await;
+        drop(server.stick(&proxy, "/pay", "").await);
+        server.is_told(1).await;
+        get(proxy.web(), "/page").await.is_refusal(503, "overflow");
+        server.finishes.add_permits(1);
+        is_served_again(&proxy, "/page").await;
+    }
+}
+
+#[tokio::test]
+async fn a_request_that_has_timed_out_keeps_its_slot_too() {
+    let server = Server::start(WhenTold::GoesOn);
+    let route = "    max_in_flight: 1\n    timeout: 500ms\n    retry: off\n";
+    let proxy = server.behind(route, "").await;
+    let mut client = server.stick(&proxy, "/pay", "").await;
+    client.answer().await.is_refusal(504, "upstream_timeout");
+    server.is_told(1).await;
+    get(proxy.web(), "/page").await.is_refusal(503, "overflow");
+    server.finishes.add_permits(1);
+    is_served_again(&proxy, "/page").await;
+}
+
+#[tokio::test]
+async fn a_server_that_closes_the_connection_frees_the_slot_for_other_operations() {
+    let server = Server::start(WhenTold::Closes);
+    let proxy = server
+        .behind("", "    limits: { max_in_flight: 1, max_queue: 0 }\n")
+        .await;
+    let client = server.stick(&proxy, "/pay", "").await;
+    sleep(PATIENCE).await;
+    drop(client);
+    is_served_again(&proxy, "/page").await;
+}
+
+#[tokio::test]
+async fn a_route_whose_requests_may_still_be_running_is_only_probed() {
+    let server = Server::start(WhenTold::Closes);
+    let proxy = server
+        .behind("    max_in_flight: 2\n    circuit_breaker: off\n", "")
+        .await;
+    let clients = [
+        server.stick(&proxy, "/pay", "").await,
+        server.stick(&proxy, "/pay", "").await,
+    ];
+    sleep(3 * PATIENCE).await;
+    drop(clients);
+    server.is_told(2).await;
+    eventually_async("the proxy has seen both connections close", || async {
+        proxy.metrics().await.sum("bellwether_upstream_connections", &[]) == 0.0
+    })
+    .await;
+    let mut probe = server.stick(&proxy, "/pay", "").await;
+    get(proxy.web(), "/pay").await.is_refusal(503, "overflow");
+    server.finishes.add_permits(1);
+    assert_eq!(probe.answer().await.status, 200);
+    let _both = [
+        server.stick(&proxy, "/pay", "").await,
+        server.stick(&proxy, "/pay", "").await,
+    ];
+}
+
+#[tokio::test]
+async fn an_operation_that_hangs_leaves_half_of_the_slots_to_the_others() {
+    let server = Server::start(WhenTold::GoesOn);
+    let proxy = server
+        .behind("", "    limits: { max_in_flight: 4, queue_timeout: 1m }\n")
+        .await;
+    assert_eq!(get(proxy.web(), "/pay").await.status, 200);
+    let mut stuck = vec![
+        server.stick(&proxy, "/pay", "").await,
+        server.stick(&proxy, "/pay", "").await,
+    ];
+    sleep(2 * PATIENCE).await;
+    // As long as it is the only operation, it may have every slot.
+    stuck.push(server.stick(&proxy, "/pay", "").await);
+    assert_eq!(get(proxy.web(), "/page").await.status, 200);
+    stuck.push(send(&proxy, "/pay", "").await);
+    queue_holds(&proxy, 1).await;
+    assert_eq!(get(proxy.web(), "/page").await.status, 200);
+    assert_eq!(server.upstream.requests(), 6);
+
+    server.finishes.add_permits(4);
+    for client in &mut stuck {
+        assert_eq!(client.answer().await.status, 200);
+    }
+}
+
+#[tokio::test]
+async fn a_free_slot_goes_to_the_tenant_that_holds_the_fewest() {
+    for (key, next) in [("    tenant: header:x-tenant\n", "quiet"), ("", "noisy")] {
+        let server = Server::start(WhenTold::GoesOn);
+        let proxy = server
+            .behind("", &format!("    limits: {{ max_in_flight: 2 }}\n{key}"))
+            .await;
+        let (noisy, quiet) = ("x-tenant: noisy\r\n", "x-tenant: quiet\r\n");
+        // The operation is known to be slow, so its requests may wait for longer than a second.
+        let mut first = server.stick(&proxy, "/report", noisy).await;
+        sleep(3 * PATIENCE).await;
+        server.finishes.add_permits(1);
+        assert_eq!(first.answer().await.status, 200);
+
+        let mut clients = vec![
+            server.stick(&proxy, "/report", noisy).await,
+            server.stick(&proxy, "/report", noisy).await,
+        ];
+        for (count, tenant) in (1..).zip([noisy, quiet, noisy]) {
+            clients.push(send(&proxy, "/report", tenant).await);
+            queue_holds(&proxy, count).await;
+        }
+        sleep(PATIENCE).await;
+        server.finishes.add_permits(1);
+        eventually("the next request is sent", || server.upstream.requests() == 4).await;
+        assert_eq!(server.upstream.last().fields.get("x-tenant"), Some(next));
+    }
+}
+
+#[tokio::test]
+async fn status_names_the_tenant_that_holds_the_slots_but_never_a_secret() {
+    for (header, name) in [
+        ("x-tenant", "The caller \"acme\" holds 2 of the 2"),
+        (
+            "x-api-key",
+            "The caller that has last sent a request from 127.0.0.1 holds 2 of the 2",
+        ),
+    ] {
+        let server = Server::start(WhenTold::GoesOn);
+        let cluster =
+            format!("    limits: {{ max_in_flight: 2, max_queue: 0 }}\n    tenant: header:{header}\n");
+        let proxy = server.behind("", &cluster).await;
+        let (acme, other) = (format!("{header}: acme\r\n"), format!("{header}: other\r\n"));
+        let _stuck = [
+            server.stick(&proxy, "/", &acme).await,
+            server.stick(&proxy, "/", &acme).await,
+        ];
+        eventually_async("the status names the caller", || async {
+            for fields in [&acme, &other] {
+                ask(proxy.web(), "GET", "/", fields, b"")
+                    .await
+                    .is_refusal(503, "overflow");
+            }
+            let overview: Value = proxy.admin_get("/api/v1/overview").await.json();
+            let problems = overview["problems"].as_object().unwrap();
+            (problems.values()).any(|problem| problem["why"].as_str().is_some_and(|why| why.contains(name)))
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn idle_connections_make_way_at_a_server_with_a_process_for_each() {
+    let processes = Arc::new(Semaphore::new(2));
+    let server = Upstream::each(move |mut peer| {
+        let processes = Arc::clone(&processes);
+        async move {
+            let _process = processes.acquire().await;
+            while let Some(request) = peer.request().await? {
+                sleep(Duration::from_millis(100)).await;
+                peer.answer(&request, 200, "", b"ok").await?;
+            }
+            Ok(())
+        }
+    });
+    // Without the rule, the requests on the other connections would wait for the idle timeout.
+    let pool = "    connection_pool: { idle_timeout: 10m }\n";
+    let proxy = proxy(&with(
+        "    timeout: 15s\n    retry: off\n",
+        pool,
+        &[server.address()],
+    ))
+    .await;
+    let burst: JoinSet<_> = (0..6).map(|_| get(proxy.web(), "/")).collect();
+    for answer in burst.join_all().await {
+        assert_eq!(answer.status, 200);
+    }
+}
