@@ -4,10 +4,11 @@ import dataclasses
 from typing import Any
 
 Json = dict[str, Any]
-SERVERS = ("gunicorn", "puma", "grpc")
+SERVERS = ("gunicorn", "puma", "grpc", "node")
 TOPOLOGIES = ("one", "three", "chain", "tight-chain", "sidecars")
 CONTENDERS = {
     "bellwether": "Bellwether, defaults",
+    "bellwether-tuned": "Bellwether, with a limit",
     "off": "Bellwether, protection off",
     "direct": "no proxy",
     "haproxy": "HAProxy, untuned",
@@ -20,16 +21,16 @@ CONTENDERS = {
 @dataclasses.dataclass(frozen=True)
 class Cell:
     scenario: str
-    #: The offered load as a multiple of the capacity, in the scenarios `load` and `cold`.
+    #: The offered load as a multiple of the capacity, in the scenarios `load`, `cold` and `static`.
     load: float | None
     server: str
     topology: str
     endpoints: int
-    #: The workers of each endpoint. In a chain, these describe the deepest service.
+    #: The workers of each endpoint. In a chain, these describe the deepest service. Node has no limit, which is written as 0.
     workers: int
     contender: str
     health_checks: bool
-    #: The mean time of a request and the clients' deadline, in seconds. Harmless scenarios have their own.
+    #: The mean time of a request and the clients' deadline, in seconds. Only the overload scenarios use them.
     service: float
     deadline: float
     tries: int
@@ -57,7 +58,7 @@ class Cell:
 
     @property
     def is_bellwether(self) -> bool:
-        return self.contender in ("bellwether", "off")
+        return self.contender in ("bellwether", "bellwether-tuned", "off")
 
     @property
     def title(self) -> str:

@@ -156,14 +156,15 @@ async def generate(plan: dict[str, Any]) -> list[Attempt]:
     gc.freeze()
     print("ready", flush=True)
     start = float(sys.stdin.readline())
-    slowdown = f"{start + traffic.slowdown.start} {start + traffic.slowdown.end} {traffic.slowdown.factor}"
+    slowdown = f"{start + traffic.slowdown.start} {start + traffic.slowdown.end}"
 
     async def perform(index: int, request: Request) -> None:
         due = request.at
+        factor = traffic.slowdown.factor if request.factor is None else request.factor
         for number in range(request.tries):
             began = time.monotonic() - start
             address = address_for(request.client, chance.choice(targets))
-            outcome = await protocol.send(address, request, f"{index}.{number} {request.seconds:.4f} {slowdown}")
+            outcome = await protocol.send(address, request, f"{index}.{number} {request.seconds:.4f} {slowdown} {factor}")
             ended = time.monotonic() - start
             overdue = ended - began - request.deadline
             if overdue > 0:

@@ -1,4 +1,4 @@
-"""The configuration of each proxy. The tuned peers are told the exact number of workers, which Bellwether is not."""
+"""The configuration of each proxy. Only the tuned contenders are told the exact number of workers."""
 
 import dataclasses
 import json
@@ -6,6 +6,7 @@ import math
 from pathlib import Path
 
 import envoy
+import scenarios
 from cell import Cell
 from services import Service
 
@@ -62,6 +63,8 @@ class Proxy:
         cluster: dict[str, object] = {"endpoints": [f"{host}:{port}" for host, port in self.service.addresses]}
         if self.cell.health_checks:
             cluster["health_check"] = {"grpc_service": ""} if self.cell.is_grpc else "/healthz"
+        if self.is_tuned:
+            cluster["limits"] = {"max_in_flight_per_endpoint": self.share_of_workers}
         return f"""listeners: {{ web: "0.0.0.0:{self.port}" }}
 routes: [{{ cluster: {self.service.name} }}]
 clusters: {{ {self.service.name}: {json.dumps(cluster)} }}
@@ -86,6 +89,8 @@ runtime: {{ worker_threads: 1 }}
             # A check waits for a worker too, so it needs more time while the service is slow.
             backend.append("timeout check 5s")
         backend += [f"server s{port} {host}:{port}{options}" for host, port in self.service.addresses]
+        if self.is_tuned and self.cell.scenario in scenarios.BULKHEADS:
+            backend += self.haproxy_bulkhead()
         lines = "\n    ".join(backend)
         return f"""global
     nbthread 1
@@ -99,6 +104,19 @@ listen web
     bind 0.0.0.0:{self.port}{protocol}
     {lines}
 """
+
+    def haproxy_bulkhead(self) -> list[str]:
+        """Gives half of the workers to each client address, or to the operation that will cause the trouble."""
+        half = math.ceil(self.share_of_workers / 2)
+        if self.cell.scenario == "noisy-caller":
+            return [
+                "stick-table type ip size 1k expire 1m store conn_cur",
+                "http-request track-sc0 src",
+                f"http-request deny deny_status 429 if {{ sc_conn_cur(0) gt {half * len(self.service.addresses)} }}",
+            ]
+        # Without `abortonclose`, an abandoned request keeps its slot until the server responds.
+        servers = [f"server s{port} {host}:{port} maxconn {half}" for host, port in self.service.addresses]
+        return ["use_backend slow if { path /pay /export }", "backend slow", "balance leastconn", "timeout queue 750ms", *servers]
 
     def envoy(self) -> str:
         keys: envoy.Keys = {"http2_protocol_options": {}} if self.cell.is_grpc else {}

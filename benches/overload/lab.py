@@ -25,9 +25,11 @@ from clients import CLIENT_NETWORK, Address, Attempt
 from contenders import ADMIN_OFFSET, Programs, Proxy
 from namespaces import run
 from process import Process, family, tasks
-from services import Service
+from services import Service, file_server_command
 
 START_TIMEOUT = 90
+#: An application behind nginx listens this far above the port of its endpoint.
+APPLICATION_OFFSET = 500
 
 
 @dataclasses.dataclass(frozen=True)
@@ -78,7 +80,11 @@ class Lab:
         """Starts a service and the proxies in front of it, and returns the addresses for its callers."""
         self.services.append(service)
         for _, port in service.addresses:
-            self.start(f"{service.name}-{port}", service.command(self.cell, ("0.0.0.0", port), self.folder), port)
+            own_port = port
+            if self.cell.scenario == "static":
+                own_port += APPLICATION_OFFSET
+                self.start(f"nginx-{port}", file_server_command(port, own_port, self.folder), port)
+            self.start(f"{service.name}-{port}", service.command(self.cell, ("0.0.0.0", own_port), self.folder), own_port)
         if self.cell.contender == "direct":
             return service.addresses
         ports = [7000 + 10 * len(self.services) + replica for replica in range(replicas)]
@@ -150,6 +156,8 @@ def main(folder: Path) -> None:
     lab = Lab(cell, Programs(**plan["programs"]), folder)
     traffic = scenarios.traffic_of(cell)
     status_at = traffic.slowdown.end if cell.scenario == "slowdown" else traffic.end - 3
+    if cell.scenario in scenarios.ASYNCHRONOUS:
+        status_at = traffic.slowdown.end - 1
     callers = lab.build()
     before = {pid: runnable_seconds(pid) for process in lab.processes for pid in family(process.pid)}
     start, attempts = lab.generate_load(callers, status_at if plan["keep"] else None)

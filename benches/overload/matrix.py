@@ -11,7 +11,7 @@ LOADS = [0.5, 1.0, 1.5, 2.0, 3.0]
 #: A server, a topology and a pool.
 System = tuple[str, str, str]
 PLOTTED: System = ("gunicorn", "chain", "1x4")
-#: Every contender runs on these.
+#: The peers run on these too.
 COMPARED: list[System] = [PLOTTED, ("puma", "chain", "1x4"), ("grpc", "chain", "1x4")]
 #: Only Bellwether runs on these. Every server has small and large pools.
 OVERLOADED: list[System] = [
@@ -27,20 +27,35 @@ OVERLOADED: list[System] = [
     ("grpc", "sidecars", "1x4"),
 ]
 HEALTHY: list[System] = [("gunicorn", "one", "1x64"), ("puma", "three", "2x32"), ("grpc", "sidecars", "1x64")]
+WITH_FILES: list[System] = [("gunicorn", "one", "1x4"), ("puma", "one", "2x2")]
+WITHOUT_QUEUE: list[System] = [("node", "one", "2x0")]
+WITH_LIMIT: list[System] = [("gunicorn", "one", "1x8"), ("puma", "one", "2x4")]
 
 
 def default_systems(scenario: str) -> list[System]:
+    if scenario == "static":
+        return WITH_FILES
+    if scenario in scenarios.ASYNCHRONOUS:
+        return WITHOUT_QUEUE
+    if scenario in scenarios.BULKHEADS:
+        return WITH_LIMIT
     return HEALTHY if scenario in scenarios.HARMLESS else COMPARED + OVERLOADED
 
 
 def default_loads(scenario: str, system: System) -> list[float]:
-    if scenario == "cold":
+    if scenario in ("cold", "static"):
         return [2.0]
     return LOADS if system == PLOTTED else [1.5, 3.0]
 
 
 def default_contenders(scenario: str, system: System) -> list[str]:
-    return list(CONTENDERS) if system in COMPARED and scenario in ("load", "slowdown") else ["bellwether"]
+    if scenario in scenarios.ASYNCHRONOUS:
+        return ["bellwether", "direct"]
+    if scenario in scenarios.BULKHEADS:
+        return ["bellwether-tuned", "haproxy-tuned", "bellwether", "direct"]
+    if system in COMPARED and scenario in ("load", "slowdown"):
+        return [contender for contender in CONTENDERS if contender != "bellwether-tuned"]
+    return ["bellwether"]
 
 
 def systems(scenario: str, options: argparse.Namespace) -> list[System]:
@@ -59,7 +74,9 @@ def candidates(options: argparse.Namespace) -> Iterator[Cell]:
         for system in systems(scenario, options):
             server, topology, pool = system
             endpoints, workers = map(int, pool.split("x"))
-            loads = (options.loads or default_loads(scenario, system)) if scenario in ("load", "cold") else [None]
+            if server == "node":
+                workers = 0
+            loads = (options.loads or default_loads(scenario, system)) if scenario in ("load", "cold", "static") else [None]
             for load, contender in itertools.product(loads, options.contenders or default_contenders(scenario, system)):
                 yield Cell(
                     scenario=scenario,

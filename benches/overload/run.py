@@ -6,7 +6,7 @@
     benches/overload/run.py --binary PATH --scenarios load --loads 3 --servers grpc --topologies sidecars --pools 2x32 --timeline
 
 Filters take comma-separated lists or `all`. They select from the default matrix, unless --servers, --topologies and --pools are all
-given: then every combination runs. The exit code is 1 if Bellwether's defaults miss a target or a cell has no result.
+given: then every combination runs. The exit code is 1 if Bellwether misses a target or a cell has no result.
 See benches/README.md.
 """
 
@@ -76,11 +76,12 @@ def loads(text: str) -> list[float]:
 def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     add = parser.add_argument
-    every = [*scenarios.OVERLOADS, *scenarios.HARMLESS]
+    every = list(scenarios.ALL)
+    groups = {"overloads": scenarios.OVERLOADS, "harmless": scenarios.HARMLESS}
+    groups |= {"asynchronous": scenarios.ASYNCHRONOUS, "bulkheads": scenarios.BULKHEADS}
     add("--binary", type=os.path.abspath, help="the Bellwether to measure; without it a release is built")
-    add("--scenarios", type=names(every, overloads=scenarios.OVERLOADS, harmless=scenarios.HARMLESS), default=every,
-        help=f"{', '.join(every)}; or the groups overloads and harmless")
-    add("--loads", type=loads, help="multiples of the capacity, for load and cold")
+    add("--scenarios", type=names(every, **groups), default=every, help=f"{', '.join(every)}; or the groups {', '.join(groups)}")
+    add("--loads", type=loads, help="multiples of the capacity, for load, cold and static")
     add("--servers", type=names(SERVERS), help=", ".join(SERVERS))
     add("--topologies", type=names(TOPOLOGIES), help=", ".join(TOPOLOGIES))
     add("--pools", type=pools, help="small, large, or ENDPOINTSxWORKERS such as 2x32")
@@ -116,7 +117,9 @@ clusters: {{ app: {{ endpoints: ["127.0.0.1:6000"], {PROTECTION_OFF} }} }}
 
 def install(cells: list[Cell], options: argparse.Namespace, folder: Path) -> Programs:
     used = {cell.server for cell in cells} | {cell.contender.removesuffix("-tuned") for cell in cells}
-    tools.ensure(["ip", "unshare", "nsenter", "setpriv", "openssl", *used & {"gunicorn", "puma", "haproxy"}])
+    if any(cell.scenario == "static" for cell in cells):
+        used.add("nginx")
+    tools.ensure(["ip", "unshare", "nsenter", "setpriv", "openssl", *used & {"gunicorn", "puma", "node", "haproxy", "nginx"}])
     if "grpc" in used:
         tools.install_grpcio()
     envoy = tools.envoy(tools.CACHE) if "envoy" in used else ""
@@ -196,11 +199,16 @@ class Runner:
         # A harmless scenario needs its control only if it has lost a request.
         lossy = [cell for cell in cells if cell.contender == "bellwether" and results[cell].get("lost")]
         controls = {cell: dataclasses.replace(cell, contender="off") for cell in lossy}
+        for cell in cells:
+            if cell.contender == "bellwether" and cell.scenario in scenarios.ASYNCHRONOUS:
+                controls[cell] = dataclasses.replace(cell, contender="direct")
         added = [control for control in controls.values() if control not in results]
         results |= self.run_all(added)
         for cell, control in controls.items():
             if "lost" in results[control]:
                 results[cell]["lost_in_control"] = results[control]["lost"]
+            if "groups" in results[control] and "groups" in results[cell]:
+                results[cell]["groups_in_control"] = results[control]["groups"]
         return [results[cell] for cell in cells + added]
 
 
@@ -209,7 +217,8 @@ def main() -> int:
     cells = matrix.cells(options)
     if not cells:
         sys.exit("overload: no cell matches. Give --servers, --topologies and --pools together to leave the default matrix. "
-                 "Harmless scenarios need 32 workers, and only Bellwether runs as sidecars.")
+                 "Harmless scenarios need 32 workers, and only Bellwether runs as sidecars. "
+                 "Node runs only the asynchronous scenarios. Those, the bulkheads and static need HTTP and the topology one or three.")
     if options.list:
         print("\n".join(cell.name for cell in cells))
         return 0

@@ -17,6 +17,16 @@ HARMLESS_SECONDS = 25
 PAGE = 0.05
 #: The rates of the harmless scenarios are for this many workers, and scale with the pool.
 HARMLESS_WORKERS = 64
+FAULT_SECONDS = 25
+#: Traffic continues for this long after the fault of an asynchronous service.
+AFTERMATH = 20
+#: A factor with which a request outlasts the run.
+HANG = 100_000
+#: This is not a real factor: the request waits until the slowdown ends. Only async.js supports it.
+STALL = 0
+FILE = "static/app.css"
+#: The group of requests that a bulkhead has to protect.
+INNOCENT = "innocent"
 
 
 @dataclasses.dataclass(frozen=True)
@@ -31,6 +41,10 @@ class Request:
     #: False if the client means to leave before the response, so that the request cannot be lost.
     is_patient: bool = True
     upload_seconds: float = 0
+    #: The requests of a group are also counted separately.
+    group: str | None = None
+    #: Replaces the factor of the slowdown for this request.
+    factor: float | None = None
 
 
 @dataclasses.dataclass(frozen=True)
@@ -79,6 +93,27 @@ class Traffic:
             self.requests.append(Request(at, self.client(), "items", self.around(cell.service), cell.deadline, cell.tries))
         self.end = end
 
+    def plan_fault(self, seconds: float) -> None:
+        """The fault affects only the requests that have a factor of their own."""
+        self.slowdown = Slowdown(self.start, self.start + seconds)
+        self.end = self.slowdown.end + AFTERMATH
+
+    def add_group(
+        self,
+        group: str,
+        rate: float,
+        operation: str,
+        mean: float,
+        *,
+        deadline: float = 3,
+        factor: float | None = None,
+        clients: range = range(1, CLIENTS),
+        start: float = 0,
+    ) -> None:
+        for at in self.arrivals(rate, start, self.end):
+            client = self.chance.choice(clients)
+            self.requests.append(Request(at, client, operation, self.around(mean), deadline, group=group, factor=factor))
+
 
 def load(traffic: Traffic) -> None:
     assert traffic.cell.load is not None
@@ -89,6 +124,12 @@ def load(traffic: Traffic) -> None:
 def cold(traffic: Traffic) -> None:
     traffic.start = 0
     load(traffic)
+
+
+def static(traffic: Traffic) -> None:
+    """Each page comes with two files, which need no worker."""
+    load(traffic)
+    traffic.requests += 2 * [Request(page.at, page.client, FILE, 0, page.deadline, group="files") for page in traffic.requests]
 
 
 def slowdown(traffic: Traffic) -> None:
@@ -155,8 +196,71 @@ def flood(traffic: Traffic) -> None:
         traffic.add(at, "items", 1.5, deadline=0.55, client=0)
 
 
+def partial_hang(traffic: Traffic) -> None:
+    """The database hangs, and only one of seven operations does not need it."""
+    traffic.plan_fault(FAULT_SECONDS)
+    for operation in ["users", "orders", "carts", "items", "search", "reviews"]:
+        traffic.add_group("database", 3, operation, PAGE, factor=HANG)
+    traffic.add_group("healthy", 5, "token", PAGE)
+
+
+def cache_hits(traffic: Traffic) -> None:
+    """The database hangs, but a sixth of the requests for the same operation are served from a cache."""
+    # The fault is longer, because a protection may misjudge it only after a chance run of requests without a hit.
+    traffic.plan_fault(45)
+    traffic.add_group("misses", 25, "items", 0.1, factor=HANG)
+    traffic.add_group("hits", 5, "items", 0.005)
+
+
+def patient_minority(traffic: Traffic) -> None:
+    """Requests take 2 s instead of 0.1 s, and only a few clients wait that long."""
+    traffic.plan_fault(FAULT_SECONDS)
+    traffic.add_group("impatient", 25, "items", 0.1, deadline=1, factor=20, clients=range(1, 20))
+    traffic.add_group("patient", 5, "items", 0.1, deadline=5, factor=20, clients=range(20, CLIENTS))
+
+
+def recovery(traffic: Traffic) -> None:
+    """Requests normally take 3 s, and those that arrive during an outage never end."""
+    traffic.plan_fault(FAULT_SECONDS)
+    traffic.add_group("all", 8, "chat", 3, deadline=15, factor=HANG)
+
+
+def cold_cache(traffic: Traffic) -> None:
+    """The service stalls for 9 s. From then on, 60 % of the requests miss the cache and take 1.2 s."""
+    traffic.plan_fault(9)
+    for at in traffic.arrivals(20, 0, traffic.end):
+        group, mean = ("hits", 0.01) if traffic.chance.random() < 0.4 else ("misses", 1.2)
+        seconds = traffic.around(0.1 if at < traffic.start else mean)
+        traffic.requests.append(Request(at, traffic.client(), "items", seconds, 3, group=group, factor=STALL))
+
+
+def add_innocent_pages(traffic: Traffic) -> None:
+    """They occupy a quarter of the workers."""
+    traffic.end = traffic.start + OVERLOAD_SECONDS
+    traffic.add_group(INNOCENT, 0.25 * traffic.cell.all_workers / 0.15, "items", 0.15)
+
+
+def hanging_operation(traffic: Traffic) -> None:
+    """Payments begin to take 30 s instead of 0.1 s, and their clients leave after 3 s."""
+    add_innocent_pages(traffic)
+    traffic.slowdown = Slowdown(traffic.start, traffic.end)
+    traffic.add_group("payments", 0.4 * traffic.cell.all_workers, "pay", 0.1, factor=300)
+
+
+def abandoned_export(traffic: Traffic) -> None:
+    """An export of 10 s is requested often enough to occupy the workers twice over, and its clients leave after 3 s."""
+    add_innocent_pages(traffic)
+    traffic.add_group("exports", 2 * traffic.cell.all_workers / 10, "export", 10, start=traffic.start)
+
+
+def noisy_caller(traffic: Traffic) -> None:
+    """One client begins to send six times as much as all others together, for the same operation."""
+    add_innocent_pages(traffic)
+    traffic.add_group("noisy", 1.5 * traffic.cell.all_workers / 0.15, "items", 0.15, clients=range(1), start=traffic.start)
+
+
 Scenario = Callable[[Traffic], None]
-OVERLOADS: dict[str, Scenario] = {"load": load, "cold": cold, "slowdown": slowdown}
+OVERLOADS: dict[str, Scenario] = {"load": load, "cold": cold, "static": static, "slowdown": slowdown}
 HARMLESS: dict[str, Scenario] = {
     "slower": slower,
     "bursts": bursts,
@@ -168,11 +272,30 @@ HARMLESS: dict[str, Scenario] = {
     "report": report,
     "flood": flood,
 }
+ASYNCHRONOUS: dict[str, Scenario] = {
+    "partial-hang": partial_hang,
+    "cache-hits": cache_hits,
+    "patient-minority": patient_minority,
+    "recovery": recovery,
+    "cold-cache": cold_cache,
+}
+BULKHEADS: dict[str, Scenario] = {
+    "hanging-operation": hanging_operation,
+    "abandoned-export": abandoned_export,
+    "noisy-caller": noisy_caller,
+}
+ALL = OVERLOADS | HARMLESS | ASYNCHRONOUS | BULKHEADS
 
 
 def applies(cell: Cell) -> bool:
-    if cell.topology == "sidecars" and not cell.is_bellwether:
+    if cell.topology == "sidecars" and cell.contender not in ("bellwether", "off"):
         return False
+    if cell.server == "node" or cell.scenario in ASYNCHRONOUS:
+        # The tuned contenders need a number of workers.
+        is_possible = cell.topology in ("one", "three") and not cell.contender.endswith("-tuned")
+        return cell.server == "node" and cell.scenario in ASYNCHRONOUS and is_possible
+    if cell.scenario == "static" or cell.scenario in BULKHEADS:
+        return cell.topology in ("one", "three") and not cell.is_grpc
     if cell.scenario in OVERLOADS:
         return True
     # The timeouts between the services of a chain would end long requests.
@@ -184,6 +307,6 @@ def applies(cell: Cell) -> bool:
 
 def traffic_of(cell: Cell) -> Traffic:
     traffic = Traffic(cell, random.Random(cell.seed))
-    (OVERLOADS | HARMLESS)[cell.scenario](traffic)
+    ALL[cell.scenario](traffic)
     traffic.requests.sort(key=lambda request: request.at)
     return traffic

@@ -44,7 +44,7 @@ def period(traffic: Traffic, attempts: list[Attempt], jobs: list[Job], useful: s
     done = [job for job in jobs if start <= job.ended < end]
     latencies = [attempt.ended - traffic.requests[attempt.request].at for attempt in ended if attempt.outcome == "ok"]
     return {
-        "offered": sum(start <= request.at < end for request in traffic.requests),
+        "offered": sum(start <= request.at < end and request.operation != scenarios.FILE for request in traffic.requests),
         "served": sum(attempt.outcome == "ok" and start <= traffic.requests[attempt.request].at < end for attempt in attempts),
         "good": len(latencies),
         "failed": dict(collections.Counter(attempt.outcome for attempt in ended if attempt.outcome != "ok")),
@@ -68,14 +68,31 @@ def seconds_until_normal(traffic: Traffic, attempts: list[Attempt]) -> int | Non
     return normal_from
 
 
+def groups(traffic: Traffic, attempts: list[Attempt], start: float) -> Json:
+    """Counts the requests of each group that arrive from `start` on. Those during and after a fault are counted separately."""
+    served = {attempt.request for attempt in attempts if attempt.outcome == "ok"}
+    counts: Json = {}
+    for index, request in enumerate(traffic.requests):
+        if (name := request.group) and request.at >= start:
+            if traffic.cell.scenario in scenarios.ASYNCHRONOUS:
+                name += " during" if request.at < traffic.slowdown.end else " after"
+            count = counts.setdefault(name, {"offered": 0, "served": 0})
+            count["offered"] += 1
+            count["served"] += index in served
+    return dict(sorted(counts.items()))
+
+
 def score(traffic: Traffic, attempts: list[Attempt], jobs: dict[str, list[Job]], busiest: float) -> Json:
     cell, deepest = traffic.cell, jobs["app"]
     useful = {f"{attempt.request}.{attempt.number}" for attempt in attempts if attempt.outcome == "ok"}
-    if traffic.start and not any(attempt.outcome == "ok" and attempt.began < traffic.start for attempt in attempts):
-        raise RuntimeError(f"no request succeeded during the warm-up: {collections.Counter(attempt.outcome for attempt in attempts)}")
     start = traffic.start if cell.load is None else traffic.start + scenarios.SETTLING
     lateness = [attempt.late for attempt in attempts]
     fell_behind = sum(late > LATE for late in lateness) > len(lateness) / 100
+    by_group = groups(traffic, attempts, start)
+    # Static files need no worker, so they count only in their group.
+    attempts = [attempt for attempt in attempts if traffic.requests[attempt.request].operation != scenarios.FILE]
+    if traffic.start and not any(attempt.outcome == "ok" and attempt.began < traffic.start for attempt in attempts):
+        raise RuntimeError(f"no request succeeded during the warm-up: {collections.Counter(attempt.outcome for attempt in attempts)}")
     result: Json = period(traffic, attempts, deepest, useful, start, traffic.end) | {
         "cell": vars(cell),
         "start": traffic.start,
@@ -86,6 +103,10 @@ def score(traffic: Traffic, attempts: list[Attempt], jobs: dict[str, list[Job]],
         "services": {name: {"done": len(done), "wasted": sum(job.attempt not in useful for job in done)} for name, done in jobs.items()},
         "timeline": [period(traffic, attempts, deepest, useful, second, second + 1) for second in range(int(traffic.end))],
     }
+    if by_group:
+        result["groups"] = by_group
+    if cell.scenario in scenarios.ASYNCHRONOUS | scenarios.BULKHEADS:
+        return result
     if cell.scenario in scenarios.HARMLESS:
         patient = [attempt for attempt in attempts if traffic.requests[attempt.request].is_patient]
         return result | {"patient": len(patient), "lost": {str(each.request): each.outcome for each in patient if each.outcome != "ok"}}

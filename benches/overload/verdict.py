@@ -1,16 +1,20 @@
-"""The targets for Bellwether's defaults, and the tables."""
+"""The targets for Bellwether, and the tables."""
 
 import collections
 
+import scenarios
 from cell import CONTENDERS, Cell, Json
 
 RECOVERY_TARGET = 10
+#: The share of its requests that a group of clients may lose beyond a direct connection.
+HARM_TARGET = 0.05
+INNOCENT_TARGET = 0.97
 
 
 def goodput_target(load: float) -> float | None:
     if load < 1.5 or load > 3:
         return None
-    return 0.9 if load == 1.5 else 0.85
+    return 0.9 if load <= 2 else 0.85
 
 
 def extra_losses(result: Json) -> list[str]:
@@ -18,10 +22,23 @@ def extra_losses(result: Json) -> list[str]:
     return [outcome for request, outcome in result["lost"].items() if request not in result.get("lost_in_control", {})]
 
 
+def served_share(group: Json) -> float:
+    return group["served"] / group["offered"]
+
+
+def harm(result: Json) -> float:
+    """The greatest share of its requests that any group lost beyond a direct connection."""
+    return max(served_share(direct) - served_share(result["groups"][name]) for name, direct in result["groups_in_control"].items())
+
+
 def misses_target(result: Json) -> bool:
     cell = Cell(**result["cell"])
+    if cell.scenario in scenarios.BULKHEADS:
+        return cell.contender == "bellwether-tuned" and served_share(result["groups"][scenarios.INNOCENT]) < INNOCENT_TARGET
     if cell.contender != "bellwether":
         return False
+    if cell.scenario in scenarios.ASYNCHRONOUS:
+        return "groups_in_control" in result and harm(result) > HARM_TARGET
     if cell.load is not None:
         return result["goodput"] < (goodput_target(cell.load) or 0)
     if cell.scenario == "slowdown":
@@ -37,6 +54,10 @@ def milliseconds(seconds: float | None) -> str:
     return "-" if seconds is None else f"{seconds * 1000:.0f}"
 
 
+def served_by_group(result: Json) -> str:
+    return ", ".join(f"{name} {group['served']}/{group['offered']}" for name, group in result["groups"].items())
+
+
 def headline(result: Json) -> str:
     if "error" in result:
         return f"ERROR: {result['error'].splitlines()[-1]}"
@@ -44,6 +65,12 @@ def headline(result: Json) -> str:
         text = "never normal" if result["normal_after"] is None else f"normal after {result['normal_after']} s"
     elif "goodput" in result:
         text = f"goodput {result['goodput']:.0%}"
+        if "groups" in result:
+            text += f", {served_by_group(result)}"
+    elif "groups" in result:
+        text = f"served {served_by_group(result)}"
+        if "groups_in_control" in result:
+            text += f"; at most {100 * harm(result):.1f} points below direct"
     else:
         text = f"lost {len(result['lost'])} of {result['patient']}"
         if result["lost"]:
