@@ -177,7 +177,8 @@ impl Bulkhead {
         let Some(others) = served.map(|usual| usual.others).reduce(|sum, more| sum + more) else {
             return false;
         };
-        let leaving_room = limit.saturating_sub(others as u32 + 1);
+        // Requests arrive by chance, so the others need about twice the slots that they use on average.
+        let leaving_room = limit.saturating_sub((2.0 * others) as u32 + 1);
         let most = match is_overdue {
             // Long polls are overdue whenever nothing happens, and need the slots that they have always had.
             true => leaving_room.min(own.usual.map_or(0, |usual| (1.25 * usual.others) as u32)),

@@ -5,7 +5,8 @@
 //! between the two, which also works when several proxies share the server.
 //!
 //! A queue delays every request, whereas a service that is merely slow still answers some of them quickly. So the limit is set in
-//! rounds, and only the first response of each round counts.
+//! rounds, and only the first response of a round can show that there is a queue. From then on the average decides, because
+//! endpoints and connections are not all served equally.
 //!
 //! The proxy cannot know whether a server still works on an abandoned request. So a request holds its slot until it is answered
 //! or until the clients' patience has run out. The same rule frees the slots of long polls, of uploads, and of a server that hangs.
@@ -61,8 +62,35 @@ struct Limiting {
     bound: Option<Duration>,
     /// Concurrency and response time when lowering the limit last had an effect, or began.
     lowered_from: Option<(u32, Duration)>,
+    /// The requests that have ended in this round.
+    round: Round,
     /// True once the limit has had to be lowered. Until then nothing shows that the service has a queue.
     has_found_queue: bool,
+}
+
+/// Sums over some requests.
+#[derive(Debug, Clone, Copy, Default)]
+struct Round {
+    requests: u32,
+    concurrency: u64,
+    waited: Duration,
+}
+
+impl Round {
+    fn add(&mut self, slot: &Slot, waited: Duration) {
+        self.requests += 1;
+        self.concurrency += u64::from(slot.concurrency);
+        self.waited += waited;
+    }
+
+    /// The mean concurrency at their start, and their mean time.
+    fn mean(self) -> (u32, Duration) {
+        let requests = self.requests.max(1);
+        (
+            self.concurrency.div_ceil(requests.into()) as u32,
+            self.waited / requests,
+        )
+    }
 }
 
 /// What follows from a response.
@@ -142,9 +170,8 @@ impl Episode {
     pub(super) fn is_over(&self, now: Moment) -> bool {
         let calm = now.since(self.last_wait);
         // A service that is nearly idle between bursts can take the next one as it would without a limit.
-        let has_room = matches!(self.stage, Stage::Limiting(limiting)
-            if !limiting.has_found_queue || 4.0 * self.slots.len() as f32 <= limiting.limit);
-        calm >= CALM || (has_room && calm >= self.patience.mean / 2)
+        let is_idle = matches!(self.stage, Stage::Limiting(limiting) if 4.0 * self.slots.len() as f32 <= limiting.limit);
+        calm >= CALM || (is_idle && calm >= self.patience.mean / 2)
     }
 
     /// True if a request has waited longer than the clients that gave up. Their fate says nothing about it, so it is sent, unless
@@ -219,6 +246,7 @@ impl Episode {
                     gives_up_after: took.max(self.patience.mean.mul_f32(0.8)),
                     bound: None,
                     lowered_from: None,
+                    round: Round::default(),
                     has_found_queue: false,
                 });
                 self.slots.clear();
@@ -231,6 +259,7 @@ impl Episode {
                 Some(_) | None => draining.late_response = Some(Rise { at: now, took }),
             },
             Stage::Limiting(limiting) => {
+                slot.inspect(|slot| limiting.round.add(slot, took));
                 if let Some(slot) = slot.filter(|slot| slot.number > limiting.round_after) {
                     if limiting.bound.is_none() && self.patience.is_exceeded_by(took) {
                         return Verdict::LimitDoesNotHelp;
@@ -260,7 +289,12 @@ impl Episode {
                 self.stage = Stage::Draining(Draining::new(service, self.patience.mean, self.offered, now));
                 self.last_wait = now;
             }
-            Stage::Limiting(_) => {}
+            Stage::Limiting(ref mut limiting) => {
+                // A client that has left early says nothing about the time that its request would have taken.
+                if let Some(slot) = slot.filter(|_| Some(waited) > limiting.bound) {
+                    limiting.round.add(slot, waited);
+                }
+            }
         }
     }
 
@@ -328,13 +362,17 @@ impl Draining {
 }
 
 impl Limiting {
-    /// Ends a round whose first response came after `took`, to a request that was one of `concurrency`.
-    fn adjust(&mut self, concurrency: u32, took: Duration, patience: Duration) {
+    /// Ends a round whose first response came after `first`, to a request that was one of `concurrency`.
+    fn adjust(&mut self, concurrency: u32, first: Duration, patience: Duration) {
         // Proxies that share a server agree on half the patience, so none of them exceeds that unless it has to.
-        let loosest = (patience / 2).max(took + took / 4);
-        let bound = self.bound.unwrap_or((4 * took).max(TOLERABLE)).min(loosest);
+        let loosest = (patience / 2).max(first + first / 4);
+        let bound = self.bound.unwrap_or((3 * first).max(TOLERABLE)).min(loosest);
         self.bound = Some(bound);
-        // The second term lets a proxy that has less of the server than others win its share back.
+        let mean = std::mem::take(&mut self.round).mean();
+        let has_queue = self.has_found_queue && first > bound / 4;
+        let (concurrency, took) = if has_queue { mean } else { (concurrency, first) };
+        // By Little's law, so many requests would take as long as the bound. The second term lets a proxy that has less of the
+        // server than others win its share back.
         let fitting = concurrency as f32 * bound.div_duration_f32(took.max(Duration::from_micros(1)));
         let wanted = fitting + fitting.sqrt() / 2.0;
         if took <= bound {
@@ -348,8 +386,9 @@ impl Limiting {
             Some((more, before)) if took >= before.mul_f32(0.8) => {
                 // Half as many requests are no quicker, so it is not their own queue that delays them.
                 if 2 * concurrency <= more {
-                    (self.bound, self.limit, self.lowered_from) = (Some(loosest), more as f32, None);
-                    self.has_found_queue = false;
+                    let has_room = bound < patience / 2;
+                    self.bound = Some(if has_room { patience / 2 } else { loosest });
+                    (self.has_found_queue, self.lowered_from) = (has_room, None);
                 }
             }
             Some(_) | None => self.lowered_from = Some((concurrency, took)),

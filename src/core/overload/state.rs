@@ -64,7 +64,10 @@ impl State {
             own
         };
         let time = normal.time().unwrap_or(took);
-        if took > 2 * time + FIRST_LOOK && !normal.copes_with(ahead) {
+        if self.episode.is_some() {
+            // The queue is in the proxy now, and the overload is reported instead.
+            self.growth = None;
+        } else if took > 2 * time + FIRST_LOOK && !normal.copes_with(ahead) {
             self.growth = Some(Growth::after(
                 self.growth,
                 (took, ahead),

@@ -181,6 +181,9 @@ fn does(report: &Report, queued: u32) -> String {
             "Overload protection sends it only occasional probes until its backlog is gone, and holds {queued} in a queue."
         );
     }
+    if report.served == 0.0 {
+        return format!("Overload protection limits it to {limit} at a time, and holds {queued} in a queue.");
+    }
     let share = 100.0 * report.shed / (report.served + report.shed).max(f32::MIN_POSITIVE);
     format!(
         "Overload protection limits it to {limit} at a time, holds {queued} in a queue, and sheds about {} per second \

@@ -211,9 +211,7 @@ fn irregular_traffic_is_protected() {
                 seconds: 100.0,
                 ..shape.serving(vec![clients])
             };
-            // The queue is as long as the average client can bear, which is too long for the most impatient ones.
-            let share = if name == "varying patience" { 0.85 } else { 0.9 };
-            shape.keeps(share, 50.0, name, &situation);
+            shape.keeps(0.9, 50.0, name, &situation);
         }
     }
 }
