@@ -27,7 +27,7 @@ const CALM: Duration = Duration::from_secs(10);
 const PROBE_EVERY: f32 = 10.0;
 const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 /// Response time that is never a reason to lower the limit, unless the clients are very impatient.
-const TOLERABLE: Duration = Duration::from_secs(1);
+const TOLERABLE: Duration = Duration::from_millis(750);
 /// Multiple of the clients' patience after which a service that does not answer is called hung rather than overloaded.
 const LONGEST_BACKLOG: u32 = 5;
 
@@ -185,7 +185,7 @@ impl Episode {
     pub(super) fn sheds_at(&self, waiting_since: Moment) -> Option<Moment> {
         match self.stage {
             Stage::Limiting(limiting) if limiting.has_found_queue => {
-                Some(limiting.since.max(waiting_since).plus(self.patience.mean / 2))
+                Some(waiting_since.plus(self.patience.mean / 2))
             }
             Stage::Limiting(_) | Stage::Draining(_) => None,
         }
@@ -366,7 +366,7 @@ impl Limiting {
     fn adjust(&mut self, concurrency: u32, first: Duration, patience: Duration) {
         // Proxies that share a server agree on half the patience, so none of them exceeds that unless it has to.
         let loosest = (patience / 2).max(first + first / 4);
-        let bound = self.bound.unwrap_or((3 * first).max(TOLERABLE)).min(loosest);
+        let bound = self.bound.unwrap_or((2 * first).max(TOLERABLE)).min(loosest);
         self.bound = Some(bound);
         let mean = std::mem::take(&mut self.round).mean();
         let has_queue = self.has_found_queue && first > bound / 4;
