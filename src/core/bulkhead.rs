@@ -4,8 +4,9 @@
 //! an operation has to be stopped before it has them all.
 //!
 //! A request whose client has left keeps its slot until the server has finished it. Many servers, however, close the connection
-//! as soon as they are told, whether or not they stop working. Such a request is *doubtful*. It counts only against its own
-//! operation, which is failing anyway, and only until that operation responds again. An occasional probe finds out whether it does.
+//! as soon as they are told, whether or not they stop working. Such a request is *doubtful*. Counting it is a guess, so it counts
+//! only where little can be lost: against its own operation, if that has stopped responding and the others have more clients. An
+//! occasional probe finds out when the operation responds again.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -42,6 +43,8 @@ struct Ledger {
     /// Number of operations at which the idle ones are next forgotten.
     tidy_at: usize,
     last_number: u64,
+    /// Number of responses so far.
+    answers: u64,
 }
 
 #[derive(Debug, Default)]
@@ -72,6 +75,7 @@ pub struct Ticket {
     page: Page,
     number: u64,
     since: Moment,
+    answers_before: u64,
 }
 
 /// How the wait of a request has ended.
@@ -103,6 +107,7 @@ impl Bulkhead {
             page,
             number: ledger.last_number,
             since: now,
+            answers_before: ledger.answers,
         }
     }
 
@@ -116,7 +121,8 @@ impl Bulkhead {
     /// Stops counting a request as waiting.
     #[expect(clippy::needless_pass_by_value, reason = "a ticket ends only once")]
     pub fn end(&self, ticket: Ticket, end: WaitEnd, now: Moment) {
-        let mut ledger = self.lock();
+        let ledger = &mut *self.lock();
+        let is_alone = ledger.operations.len() == 1;
         let Some(operation) = ledger.operations.get_mut(&ticket.page.0) else {
             return;
         };
@@ -125,14 +131,18 @@ impl Bulkhead {
         }
         let waited = now.since(ticket.since);
         match end {
-            WaitEnd::Answered => operation.answered(waited, now),
-            WaitEnd::Doubtful if operation.was_patient(waited) => {
-                let rest = operation.usual.and_then(|usual| usual.time.checked_sub(waited));
+            WaitEnd::Answered => {
+                ledger.answers += 1;
+                operation.answered(waited, now);
+            }
+            WaitEnd::Doubtful if operation.has_stopped(waited) => {
                 operation.forget_doubts(now);
-                (operation.doubtful).push_back((
-                    ticket.since,
-                    now.plus(rest.unwrap_or(LONGEST_HOLD).min(LONGEST_HOLD)),
-                ));
+                let own = (operation.waiting.len() + operation.doubtful.len() + 1) as u64;
+                if is_alone || ledger.answers - ticket.answers_before >= 2 * own {
+                    operation
+                        .doubtful
+                        .push_back((ticket.since, now.plus(LONGEST_HOLD)));
+                }
             }
             WaitEnd::Doubtful | WaitEnd::Finished => {}
         }
@@ -236,6 +246,15 @@ impl Operation {
     /// False for a client that merely changed its mind, as at each keystroke in a search box.
     fn was_patient(&self, waited: Duration) -> bool {
         is_fair(waited, None) || self.is_overdue_after(waited)
+    }
+
+    /// True if a client has waited in vain for an operation that is usually quick, or that has never been answered. Clients also
+    /// leave long polls and slow operations that work.
+    fn has_stopped(&self, waited: Duration) -> bool {
+        match self.usual {
+            Some(usual) => usual.time < SLOW && self.is_overdue_after(waited),
+            None => self.was_patient(waited),
+        }
     }
 
     fn is_overdue_after(&self, waited: Duration) -> bool {
@@ -359,6 +378,19 @@ mod tests {
         assert!(!bulkhead.is_filled_by_doubtful(page("/page"), 4, at(3001)));
         bulkhead.end(probe, WaitEnd::Answered, at(4000));
         assert!(!is_full(4000));
+    }
+
+    #[test]
+    fn doubts_count_only_against_a_quick_operation_with_fewer_clients_than_the_others() {
+        for (usual, others, counts) in [(50, 10, true), (50, 1, false), (600, 10, false)] {
+            let bulkhead = Bulkhead::default();
+            serve(&bulkhead, "/pay", 0, usual);
+            let ticket = bulkhead.begin(page("/pay"), at(1000));
+            (0..others).for_each(|_| serve(&bulkhead, "/page", 2000, 2010));
+            bulkhead.end(ticket, WaitEnd::Doubtful, at(4000));
+            let _probe = bulkhead.begin(page("/pay"), at(4000));
+            assert_eq!(bulkhead.is_filled_by_doubtful(page("/pay"), 1, at(4001)), counts);
+        }
     }
 
     #[test]

@@ -80,6 +80,13 @@ async fn after_abandoned_requests(route: &str, cluster: &str) -> (Server, Proxy)
     for _ in 0..8 {
         assert_eq!(post(proxy.web(), "", "early".to_owned()).await.1.status, 200);
     }
+    // Writes are held only if the responses got slower before they stopped.
+    server.is_frozen.send_replace(true);
+    let slow = tokio::spawn(post(proxy.web(), "", "slow".to_owned()));
+    eventually("it is at the server", || server.upstream.requests() == 9).await;
+    sleep(3 * PATIENCE / 4).await;
+    server.is_frozen.send_replace(false);
+    assert_eq!(slow.await.unwrap().1.status, 200);
     server.is_frozen.send_replace(true);
     let mut clients = Vec::new();
     for _ in 0..40 {
@@ -90,7 +97,7 @@ async fn after_abandoned_requests(route: &str, cluster: &str) -> (Server, Proxy)
         clients.push(client);
     }
     eventually("all requests are at the server", || {
-        server.upstream.requests() == 48
+        server.upstream.requests() == 49
     })
     .await;
     sleep(PATIENCE / 2).await;
@@ -102,7 +109,7 @@ async fn after_abandoned_requests(route: &str, cluster: &str) -> (Server, Proxy)
     // A request is sent anyway once it has waited longer than any of these clients, which must not happen during a test.
     sleep(2 * PATIENCE).await;
     drop(last);
-    eventually("all clients have left", || proxy.access_log().len() == 48).await;
+    eventually("all clients have left", || proxy.access_log().len() == 49).await;
     (server, proxy)
 }
 
@@ -149,7 +156,7 @@ async fn the_key_or_an_explicit_limit_turns_the_protection_off() {
         let (server, proxy) = after_abandoned_requests("", cluster).await;
         let _waiting = post_many(&proxy, 30, "");
         eventually("all requests are at the server", || {
-            server.upstream.requests() == 78
+            server.upstream.requests() == 79
         })
         .await;
         assert!(!proxy.metrics().await.has("bellwether_upstream_overloaded"));

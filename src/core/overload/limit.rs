@@ -48,6 +48,8 @@ struct Draining {
     usual_concurrency: f32,
     /// The latest response that only a patient client got, and that was clearly quicker than the one before.
     late_response: Option<Rise>,
+    /// The first such response to a request from before this stage.
+    straggler: Option<Rise>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -163,6 +165,11 @@ impl Episode {
         self.since.minus(self.patience.longest + CALM)
     }
 
+    /// False if the responses have stopped without first getting slower, and none has come since.
+    pub(super) const fn has_sign_of_queue(&self) -> bool {
+        self.last_response.is_some()
+    }
+
     pub(super) const fn is_draining(&self) -> bool {
         matches!(self.stage, Stage::Draining(_))
     }
@@ -236,7 +243,15 @@ impl Episode {
             self.release(slot);
         }
         match &mut self.stage {
-            Stage::Draining(draining) if sent < draining.since => {}
+            Stage::Draining(draining) if sent < draining.since => {
+                if self.patience.is_exceeded_by(took) {
+                    // Each of these requests would have found the queue longer than the one before it.
+                    let first = *draining.straggler.get_or_insert(Rise { at: now, took });
+                    if now.since(first.at) >= first.took / 3 && took <= first.took + first.took / 20 {
+                        return Verdict::LimitDoesNotHelp;
+                    }
+                }
+            }
             // Everything that was sent before this request has left the server's queue, and little has been sent since.
             Stage::Draining(draining) if !self.patience.is_outlasted_by(took) => {
                 self.stage = Stage::Limiting(Limiting {
@@ -350,6 +365,7 @@ impl Draining {
             throughput,
             usual_concurrency: service.normal.concurrency() * endpoints,
             late_response: None,
+            straggler: None,
         }
     }
 

@@ -108,13 +108,25 @@ impl Sent {
 pub struct Source {
     page: Page,
     client: u128,
+    is_write: bool,
 }
 
 impl Source {
     /// Describes a request. `client` identifies its caller, for example by the bits of an address.
     #[must_use]
     pub const fn new(page: Page, client: u128) -> Self {
-        Self { page, client }
+        Self {
+            page,
+            client,
+            is_write: false,
+        }
+    }
+
+    /// Marks a request that has an effect even if its client leaves.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn with_effect(self, is_write: bool) -> Self {
+        Self { is_write, ..self }
     }
 
     /// The operation.
@@ -321,7 +333,7 @@ impl Protection {
         now: Moment,
     ) -> Admission {
         self.with_state(now, |state| {
-            let holds = state.holds(source.page, arrived, now);
+            let holds = state.holds(source, arrived, now);
             let Some(episode) = state.episode.as_mut().filter(|_| holds) else {
                 return Admission::Free;
             };
@@ -337,7 +349,7 @@ impl Protection {
     /// True if a request has to pass the limit, and must therefore not overtake those that wait.
     #[must_use]
     pub fn covers(&self, source: Source, now: Moment) -> bool {
-        self.with_state(now, |state| state.holds(source.page, now, now))
+        self.with_state(now, |state| state.holds(source, now, now))
     }
 
     /// Decides what becomes of a request that has been waiting for a slot since it `arrived`.
@@ -345,7 +357,7 @@ impl Protection {
     #[must_use]
     pub fn review(&self, source: Source, arrived: Moment, now: Moment) -> Review {
         self.with_state(now, |state| match &state.episode {
-            Some(episode) if state.holds(source.page, arrived, now) => {
+            Some(episode) if state.holds(source, arrived, now) => {
                 let next = now.plus(episode.patience().mean / 8);
                 match episode.sheds_at(arrived) {
                     Some(due) if due <= now => Review::Shed(next),

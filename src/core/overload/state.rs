@@ -6,7 +6,7 @@ use super::evidence::{Evidence, STALE, Wasted};
 use super::growth::{Growth, Rise};
 use super::limit::{Episode, Service, Verdict};
 use super::operations::{Operation, Operations};
-use super::{AttemptEnd, Slot};
+use super::{AttemptEnd, Slot, Source};
 use crate::blame::{FIRST_LOOK, is_far_longer, was_patient};
 use crate::moment::Moment;
 use crate::pages::Page;
@@ -20,8 +20,9 @@ pub(super) struct State {
     pub(super) growth: Option<Growth>,
     evidence: Option<Evidence>,
     pub(super) episode: Option<Episode>,
-    /// The responses that patient clients still get from starving operations, since they last failed to get slower.
-    late: Option<Rise>,
+    /// The first and the latest response that patient clients have got from starving operations, since these responses last
+    /// failed to get slower.
+    late: Option<(Rise, Rise)>,
     /// Time by which the last episode had let go of its requests. They have used up some of their clients' patience in its queue.
     released: Moment,
     /// End of the time in which every response is recorded, because any of them may refute the evidence.
@@ -46,9 +47,12 @@ impl State {
     }
 
     /// True if a request that `arrived` at that time has to wait for a slot.
-    pub(super) fn holds(&self, page: Page, arrived: Moment, now: Moment) -> bool {
+    pub(super) fn holds(&self, source: Source, arrived: Moment, now: Moment) -> bool {
         self.episode.as_ref().is_some_and(|episode| {
-            self.operations.is_starving(page, episode.began()) && !episode.is_outwaited(arrived, now)
+            // A slow service still executes a write whose client has left, so holding that back needs a sign of a queue.
+            (!source.is_write || episode.has_sign_of_queue())
+                && self.operations.is_starving(source.page, episode.began())
+                && !episode.is_outwaited(arrived, now)
         })
     }
 
@@ -100,11 +104,13 @@ impl State {
         operation.respond();
         if is_late {
             if was_starving {
-                let rise = self.late.filter(|late| late.continues(took, QUEUE_GROWTH, now));
+                let latest = Rise { at: now, took };
+                let rise = (self.late.map(|(first, _)| first))
+                    .filter(|first| first.continues(took, QUEUE_GROWTH, now));
                 if let Some(evidence) = &mut self.evidence {
                     evidence.answered_late(rise.is_some());
                 }
-                self.late = rise.or(Some(Rise { at: now, took }));
+                self.late = Some((rise.unwrap_or(latest), latest));
             }
             return;
         }
@@ -193,8 +199,11 @@ impl State {
         } else if abandonment == Abandonment::Starved && wasted.sent.at >= self.released {
             let evidence = self.evidence.get_or_insert_with(|| Evidence::new(now));
             evidence.add(wasted, now);
-            // Patient clients have something to lose, unless their responses have been getting slower for as long as one takes.
-            let are_all_lost = self.late.is_none_or(|late| now.since(late.at) >= late.took);
+            // Patient clients have something to lose, unless their responses have stopped, or have kept getting much slower.
+            let are_all_lost = self.late.is_none_or(|(first, latest)| {
+                let has_grown = latest.took >= first.took.mul_f32(1.5) && now.since(first.at) >= first.took;
+                has_grown || now.since(latest.at) >= latest.took
+            });
             if are_all_lost && evidence.suffices(wasted, &normal) {
                 let offered = wasted.sent_per_second();
                 self.episode = Some(Episode::new(service, evidence.patience(), offered, now));

@@ -150,8 +150,9 @@ fn limit_advice(cluster: &str, service: &str, workers: u32) -> String {
         false => format!("`max_in_flight: {workers}` on an inbound route"),
     };
     format!(
-        "Each endpoint seems to work on about {} at a time. To keep its queue short, set {setting}, or use the real number of \
-         workers if you know it.",
+        "If the service has a fixed number of workers, set {setting} to keep its queue short. Each endpoint seems to work on \
+         about {} at a time, but use the real number if you know it. Do not limit an asynchronous service that only waits \
+         for a slow dependency, because that would refuse requests which it can serve.",
         counted(workers.into(), "request"),
     )
 }

@@ -53,13 +53,21 @@ fn give_up(cx: &RequestCx, rest: &mut Streaming) {
     if holds.is_empty() {
         return;
     }
+    // A write may do its job although its client leaves, as a webhook does, so a guess must not refuse the next ones.
+    let may_doubt = cx.method.is_safe();
     if !rest.exchange.is_http1() {
-        return holds.iter().for_each(|hold| hold.doubt());
+        if may_doubt {
+            for hold in &holds {
+                hold.doubt();
+            }
+        }
+        return;
     }
     let (cluster, index) = rest.attempt.endpoint();
     let lingering = Lingering {
         exchange: std::mem::take(&mut rest.exchange),
         holds,
+        may_doubt,
         _seat: rest.attempt.hand_over_seat(index),
         cluster,
         index,
@@ -71,6 +79,7 @@ fn give_up(cx: &RequestCx, rest: &mut Streaming) {
 struct Lingering {
     exchange: Exchange,
     holds: Vec<Rc<Hold>>,
+    may_doubt: bool,
     _seat: Option<ClusterSeat>,
     cluster: Arc<Cluster>,
     index: usize,
@@ -104,8 +113,10 @@ impl Lingering {
             }
         })
         .await;
-        if is_doubtful {
-            self.holds.iter().for_each(|hold| hold.doubt());
+        if is_doubtful && self.may_doubt {
+            for hold in &self.holds {
+                hold.doubt();
+            }
         }
         self.exchange.abandon(CloseReason::Aborted);
     }

@@ -38,7 +38,8 @@ impl Caller<'_> {
             (None, Some(identity)) => HASHER.hash_one(identity),
             (None, None) => HASHER.hash_one(cx.client_ip),
         };
-        Source::new(cx.page(), caller.into())
+        // Every gRPC call is a POST, and its server stops working on it when it is cancelled.
+        Source::new(cx.page(), caller.into()).with_effect(!cx.method.is_safe() && !cx.is_grpc)
     }
 
     /// Tells a queue in which the request has to wait what it is called.

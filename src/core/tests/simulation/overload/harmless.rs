@@ -147,7 +147,6 @@ fn patient_clients_are_served_by_a_service_that_is_too_slow_for_the_majority() {
     let situation = Situation::new(SPARE, vec![patient, impatient]);
     for seed in 0..SEEDS {
         let outcome = situation.run(true, seed);
-        assert!(outcome.held[0] > 0, "the limit has not been tried");
         assert_eq!(outcome.served(0, 0.0), 1.0, "seed {seed}");
     }
 }
@@ -268,5 +267,26 @@ fn a_service_without_a_queue_is_back_as_soon_as_its_outage_ends() {
             let served = outcome.served(0, 30.0);
             assert!(served > 0.97, "{name}, seed {seed}: {served}");
         }
+    }
+}
+
+#[test]
+fn a_patient_minority_without_much_time_to_spare_is_served() {
+    let clients = |rate, patience| Clients {
+        patience: fixed(patience),
+        tries: 1,
+        ..Clients::new(
+            fixed(rate),
+            varying(|at, rng| if at < 10.0 { 0.2 } else { 4.0 + 0.8 * rng.unit() }),
+        )
+    };
+    for seed in 0..SEEDS {
+        let outcome = Situation::new(SPARE, vec![clients(3.0, 6.0), clients(17.0, 2.0)]).run(true, seed);
+        assert!(outcome.held[1] > 0, "seed {seed}: the protection has not engaged");
+        assert!(
+            outcome.served(0, 10.0) > 0.9,
+            "seed {seed}: {}",
+            outcome.served(0, 10.0)
+        );
     }
 }

@@ -96,3 +96,27 @@ fn a_queue_is_reported_only_while_responses_keep_getting_slower() {
         assert_eq!(protection.growing_queue(at(now + 10_000)), None);
     }
 }
+
+#[test]
+fn writes_are_held_only_if_responses_got_slower_before_they_stopped() {
+    for (last_took, is_held) in [(300, false), (2500, true)] {
+        let protection = Protection::default();
+        let read = Source::new(Page::of("POST", "/", None), 1);
+        let end = |sent: Sent, end, took| {
+            let now = at(millis_of(sent) + took);
+            protection.record((sent, read), None, (end, now.since(sent.at())), (1, || 0), now);
+        };
+        for number in 0..10 {
+            let took = if number == 9 { last_took } else { 300 };
+            end(protection.send(0, at(500 * number)), AttemptEnd::Success, took);
+        }
+        let backlog: Vec<_> = (50..90)
+            .map(|ahead| protection.send(ahead, at(100 * u64::from(ahead))))
+            .collect();
+        for sent in backlog {
+            end(sent, AttemptEnd::ClientLeft, 3000);
+        }
+        assert!(protection.covers(read, at(12_000)));
+        assert_eq!(protection.covers(read.with_effect(true), at(12_000)), is_held);
+    }
+}

@@ -43,7 +43,7 @@ enum Stage {
 
 fn source(request: &Request) -> Source {
     let operation = &request.order.operation;
-    Source::new(operation.page, operation.caller.into())
+    Source::new(operation.page, operation.caller.into()).with_effect(!request.order.get)
 }
 
 impl Sim {
