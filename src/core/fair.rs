@@ -194,7 +194,8 @@ mod tests {
     fn line(flows: &[(Flow, Priority)]) -> Line<Flow> {
         let mut line = Line::new();
         for (flow, priority) in flows {
-            (line.push(*flow, *priority, Moment::FAR_FUTURE, 100, Moment::ZERO, |_| {})).unwrap();
+            let pushed = line.push(*flow, *priority, Moment::FAR_FUTURE, 100, Moment::ZERO, |_| {});
+            assert!(pushed.is_ok());
         }
         line
     }

@@ -76,7 +76,7 @@ impl Normal {
     pub(super) fn workers(&self) -> u32 {
         (self.throughput() * self.time)
             .round()
-            .max(self.concurrency().floor()) as u32
+            .max(self.concurrency.floor().max(1.0)) as u32
     }
 
     pub(super) fn learn(&mut self, took: Duration, ahead: u32, now: Moment) {

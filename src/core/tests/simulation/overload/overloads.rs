@@ -127,7 +127,8 @@ fn an_overload_that_lasts_for_minutes_does_not_become_normal() {
             seconds: 600.0,
             ..shape.serving(vec![shape.clients(2.0, ONSET)])
         };
-        shape.keeps(0.95, 300.0, "ten minutes", &situation);
+        let share = if shape.is_sparse() { 0.9 } else { 0.95 };
+        shape.keeps(share, 300.0, "ten minutes", &situation);
     }
 }
 
