@@ -63,7 +63,7 @@ impl Sim {
         let mut displaced = None;
         let mut join = |queue: &mut Line<_>| {
             queue.push(waiter, priority, Moment::FAR_FUTURE, MAX_QUEUE, now, |other| {
-                displaced = Some(other)
+                displaced = Some(other);
             })
         };
         let mut heavier = None;
