@@ -80,6 +80,7 @@ pub struct Ticket {
 
 /// How the wait of a request has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum WaitEnd {
     /// The response has begun.
     Answered,

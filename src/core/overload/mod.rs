@@ -186,6 +186,7 @@ pub enum Admission {
 /// What becomes of a request that waits for a slot.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Review {
     /// It is no longer limited.
     Send,

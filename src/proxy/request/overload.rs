@@ -243,11 +243,11 @@ impl RequestCx {
         let review = async {
             loop {
                 match overload.protection.review(source, since, wheel.now()) {
-                    Review::Send => return Ok(()),
                     Review::Shed(_) if options.queue_timeout.is_none() => {
                         return Err(NotAdmitted::Shed(ShedReason::Overload));
                     }
                     Review::Wait(next) | Review::Shed(next) => wheel.sleep_until(next).await,
+                    _ => return Ok(()),
                 }
                 if overload.queue.shares().reconsider(source.flow()) {
                     overload.queue.freed();

@@ -146,7 +146,7 @@ impl Sim {
                 let request = self.take(id).expect("it is held");
                 self.end(id, request, "overload");
             }
-            Review::Send => {
+            _ => {
                 let mut request = self.take(id).expect("it is held");
                 self.proxy.overload.queue.remove(spot);
                 self.proxy.overload.shares.take(source.flow());
