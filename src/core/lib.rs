@@ -64,6 +64,7 @@ pub mod pages;
 pub mod panic;
 pub mod phi;
 pub mod pick;
+mod queue;
 pub mod rate;
 pub mod reason;
 pub mod recent;

@@ -106,9 +106,9 @@ async fn a_stalled_reader_does_not_keep_the_process_from_ending() {
 /// Number of connections that use up the descriptors.
 const CROWD: usize = 60;
 
-/// A proxy with the overload guard. No timeout ends an idle connection, and the lag of a busy machine refuses no request.
+/// A proxy with the overload guard. The pool closes no idle connection by itself, and the lag of a busy machine refuses no request.
 async fn guarded(upstream: &Upstream) -> Proxy {
-    let pool = "    connection_pool: { idle_timeout: 1h }\n";
+    let pool = "    connection_pool: { idle_timeout: 1h, max_idle_per_endpoint: 1000 }\n";
     let config = with("    priority: high\n", pool, &[upstream.address()]);
     proxy(&(config + "runtime: { worker_threads: 2 }\n")).await
 }

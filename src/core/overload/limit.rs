@@ -119,6 +119,8 @@ pub(super) struct Episode {
     patience: Patience,
     /// Requests per second that clients sent when it began.
     offered: f32,
+    /// True once they have sent clearly more than the service is known to cope with.
+    pub(super) has_more_load: bool,
     workers: u32,
     /// Least limit, which is the number of endpoints.
     floor: u32,
@@ -140,6 +142,7 @@ impl Episode {
             stage: Stage::Draining(Draining::new(service, patience.mean, offered, now)),
             patience,
             offered,
+            has_more_load: false,
             workers: service.normal.workers(),
             floor: 1,
             slots: BTreeSet::new(),
@@ -165,9 +168,9 @@ impl Episode {
         self.since.minus(self.patience.longest + CALM)
     }
 
-    /// False if the responses have stopped without first getting slower, and none has come since.
+    /// False if the load has not risen, or if the responses have stopped without first getting slower and none has come since.
     pub(super) const fn has_sign_of_queue(&self) -> bool {
-        self.last_response.is_some()
+        self.has_more_load && self.last_response.is_some()
     }
 
     pub(super) const fn is_draining(&self) -> bool {

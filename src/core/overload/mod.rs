@@ -20,12 +20,14 @@
 //! protection is engaged, nor once an abandoned request has been overtaken ([`Protection::closes_connections`]).
 //!
 //! `operations` follows each operation, `evidence` decides when to engage, and `limit` decides how many requests the service gets
-//! from then on. `state` passes events between them. `growth` recognises a queue before anybody fails, which is only reported.
+//! from then on. `demand` tells if the load has risen, and `state` passes events between them all.
+//! `growth` recognises a queue before anybody fails, which is only reported.
 //!
 //! Invariants:
 //! * No request waits unless the clients of its operation have all been giving up, and none is shed before a queue has been found.
 //! * A request to a healthy service costs a few atomic operations. The lock is taken for samples and during trouble.
 
+mod demand;
 mod evidence;
 mod growth;
 mod limit;
@@ -271,7 +273,7 @@ impl Protection {
         self.with_state(now, |state| match end {
             AttemptEnd::Success | AttemptEnd::Error => {
                 if end == AttemptEnd::Success && self.take_sample(sent, now) {
-                    state.learn(source.page, waited, sent.ahead, now);
+                    state.learn(source.page, waited, sent, now);
                 }
                 state.answered((sent.at, source.page), slot.as_ref(), (end, waited), now);
             }

@@ -10,7 +10,7 @@ use crate::moment::Moment;
 /// Number of samples in the running average. Until there are so many, whatever happens is taken for normal.
 const SAMPLES: u8 = 8;
 /// Time in which the normal response time may rise, and the normal concurrency change, by a factor of e.
-const MEMORY: Duration = Duration::from_secs(180);
+pub(super) const MEMORY: Duration = Duration::from_secs(180);
 /// Time in which the clients of a new proxy connect, so that any concurrency is taken for normal.
 const RAMP_UP: Duration = Duration::from_secs(2);
 /// Time for which each sample protects an operation from being forgotten.

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use super::demand::Demand;
 use super::evidence::{Evidence, STALE, Wasted};
 use super::growth::{Growth, Rise};
 use super::limit::{Episode, Service, Verdict};
 use super::operations::{Operation, Operations};
-use super::{AttemptEnd, Slot, Source};
+use super::{AttemptEnd, Sent, Slot, Source};
 use crate::blame::{FIRST_LOOK, is_far_longer, was_patient};
 use crate::moment::Moment;
 use crate::pages::Page;
@@ -18,6 +19,7 @@ const QUEUE_GROWTH: f32 = 0.25;
 pub(super) struct State {
     pub(super) operations: Operations,
     pub(super) growth: Option<Growth>,
+    demand: Demand,
     evidence: Option<Evidence>,
     pub(super) episode: Option<Episode>,
     /// The first and the latest response that patient clients have got from starving operations, since these responses last
@@ -57,7 +59,8 @@ impl State {
     }
 
     /// Takes a sample of the good responses.
-    pub(super) fn learn(&mut self, page: Page, took: Duration, ahead: u32, now: Moment) {
+    pub(super) fn learn(&mut self, page: Page, took: Duration, sent: Sent, now: Moment) {
+        let ahead = sent.ahead;
         self.operations.rare.normal.learn(took, ahead, now);
         let own = &mut self.operations.remember(page, now).normal;
         own.learn(took, ahead, now);
@@ -68,10 +71,12 @@ impl State {
             own
         };
         let time = normal.time().unwrap_or(took);
+        let is_slow = took > 2 * time + FIRST_LOOK;
+        self.demand.learn(sent, !is_slow && self.episode.is_none());
         if self.episode.is_some() {
             // The queue is in the proxy now, and the overload is reported instead.
             self.growth = None;
-        } else if took > 2 * time + FIRST_LOOK && !normal.copes_with(ahead) {
+        } else if is_slow && !normal.copes_with(ahead) {
             self.growth = Some(Growth::after(
                 self.growth,
                 (took, ahead),
@@ -209,6 +214,9 @@ impl State {
                 self.episode = Some(Episode::new(service, evidence.patience(), offered, now));
                 self.evidence = None;
             }
+        }
+        if let Some(episode) = &mut self.episode {
+            episode.has_more_load |= abandonment == Abandonment::Starved && self.demand.has_risen(wasted);
         }
     }
 }

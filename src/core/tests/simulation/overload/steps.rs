@@ -98,23 +98,24 @@ fn a_queue_is_reported_only_while_responses_keep_getting_slower() {
 }
 
 #[test]
-fn writes_are_held_only_if_responses_got_slower_before_they_stopped() {
-    for (last_took, is_held) in [(300, false), (2500, true)] {
+fn writes_are_held_only_if_the_load_has_risen_and_responses_got_slower() {
+    for (last_took, interval, is_held) in [(300, 50, false), (2500, 100, false), (2500, 50, true)] {
         let protection = Protection::default();
         let read = Source::new(Page::of("POST", "/", None), 1);
         let end = |sent: Sent, end, took| {
             let now = at(millis_of(sent) + took);
             protection.record((sent, read), None, (end, now.since(sent.at())), (1, || 0), now);
         };
-        for number in 0..10 {
-            let took = if number == 9 { last_took } else { 300 };
-            end(protection.send(0, at(500 * number)), AttemptEnd::Success, took);
+        for number in 0..50 {
+            let took = if number == 49 { last_took } else { 300 };
+            end(protection.send(0, at(100 * number)), AttemptEnd::Success, took);
         }
-        let backlog: Vec<_> = (50..90)
-            .map(|ahead| protection.send(ahead, at(100 * u64::from(ahead))))
-            .collect();
-        for sent in backlog {
-            end(sent, AttemptEnd::ClientLeft, 3000);
+        let mut waiting = std::collections::VecDeque::new();
+        for now in (5000..12_000).step_by(interval) {
+            waiting.push_back(protection.send(50, at(now)));
+            if let Some(sent) = waiting.pop_front_if(|sent| millis_of(*sent) + 3000 <= now) {
+                end(sent, AttemptEnd::ClientLeft, 3000);
+            }
         }
         assert!(protection.covers(read, at(12_000)));
         assert_eq!(protection.covers(read.with_effect(true), at(12_000)), is_held);
