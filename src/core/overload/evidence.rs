@@ -16,6 +16,7 @@ const IN_A_ROW: u32 = 13;
 pub(super) const STALE: Duration = Duration::from_secs(10);
 /// Time for which the operations are watched, to see whether more patient clients still get their responses.
 const WATCH: Duration = Duration::from_secs(1);
+pub(super) const LEAST_WATCH: Duration = Duration::from_millis(750);
 
 /// An attempt that was given up.
 pub(super) struct Wasted {
@@ -101,7 +102,7 @@ impl Evidence {
             .saturating_mul(self.patience.clients.saturating_add(last.newer));
         // Responses that got slower before they stopped are a sign of a queue, which grows with every moment of delay.
         let watch = if normal.has_slowed(patience) {
-            WATCH.min(patience / 4)
+            LEAST_WATCH
         } else {
             WATCH
         };

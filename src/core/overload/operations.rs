@@ -5,12 +5,15 @@
 
 use std::time::Duration;
 
+use super::evidence::LEAST_WATCH;
 use super::normal::Normal;
 use crate::moment::Moment;
 use crate::pages::Page;
 
 /// Greatest number of operations that are remembered for one service.
 const MOST_OPERATIONS: usize = 64;
+/// Number of clients in a row that have to give up on an operation before it can be held back.
+const STARVES_FROM: u32 = 3;
 /// Number of clients in a row that have to give up on an operation before it is reported, and the time for which it then is.
 const REPORTED_FROM: u32 = 10;
 const REPORTED_FOR: Duration = Duration::from_secs(5);
@@ -21,7 +24,12 @@ pub(super) struct Operation {
     /// Start of the latest request that got a timely response.
     served: Moment,
     /// Start of the latest request that was given up without being overtaken, unless a later one has been served since.
-    pub(super) starved: Option<Moment>,
+    pub(super) missed: Option<Moment>,
+    /// Number of such requests since the last timely response.
+    misses: u32,
+    /// Start of the latest one that followed others, and came after none had been served for a while. A few misses among timely
+    /// responses are no reason to hold any request back.
+    starved: Option<Moment>,
     /// Number of requests that were given up since the last response.
     pub(super) unanswered: u32,
     /// The clients that have waited in vain for unusually long since the last response.
@@ -52,10 +60,20 @@ impl Operation {
         self.served > sent
     }
 
-    /// Takes a timely response to a request that began at `sent`. True if the operation had been starving.
+    /// Takes a timely response to a request that began at `sent`. True if an earlier one had been given up.
     pub(super) fn serve(&mut self, sent: Moment) -> bool {
         self.served = self.served.max(sent);
-        self.starved.is_some_and(|starved| sent > starved)
+        self.misses = 0;
+        self.missed.is_some_and(|missed| sent > missed)
+    }
+
+    /// Takes a request that began at `sent`, and was given up without being overtaken.
+    pub(super) fn miss(&mut self, sent: Moment) {
+        self.missed = self.missed.max(Some(sent));
+        self.misses = self.misses.saturating_add(1);
+        if self.misses >= STARVES_FROM && sent.since(self.served) >= LEAST_WATCH {
+            self.starved = self.missed;
+        }
     }
 
     /// Takes any response, however late.
@@ -119,7 +137,8 @@ impl Operations {
     /// True if the clients of an operation have not been served since `since`.
     pub(super) fn is_starving(&self, page: Page, since: Moment) -> bool {
         let own = self.get(page);
-        let is_starved = |operation: &Operation| operation.starved >= Some(since);
+        let is_starved =
+            |operation: &Operation| operation.missed.is_some() && operation.starved >= Some(since);
         own.is_some_and(is_starved) || (own.is_none_or(|own| own.normal.is_rare()) && is_starved(&self.rare))
     }
 

@@ -126,7 +126,7 @@ impl State {
             .is_some_and(|episode| !episode.is_draining());
         let mut serve = |operation: &mut Operation| {
             if operation.serve(sent) && !is_limited {
-                operation.starved = None;
+                operation.missed = None;
                 self.evidence = None;
             }
         };
@@ -163,7 +163,7 @@ impl State {
         let is_overtaken = operation.has_overtaken(sent) || (is_unusual && is_rare_one_served);
         if !is_overtaken {
             // A slow report is no evidence of an overload. But it may be what occupies the workers, so it waits with the rest.
-            operation.starved = operation.starved.max(Some(sent));
+            operation.miss(sent);
             operation.unanswered = operation.unanswered.saturating_add(1);
             if let Some(time) = overdue_after {
                 operation.count_abandoned(waited, time, now);
@@ -179,7 +179,7 @@ impl State {
             return Abandonment::Overtaken;
         }
         if is_rare {
-            self.operations.rare.starved = self.operations.rare.starved.max(Some(sent));
+            self.operations.rare.miss(sent);
         }
         Abandonment::Starved
     }
