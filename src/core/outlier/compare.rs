@@ -157,12 +157,17 @@ impl ComparedGroup {
     /// otherwise the endpoint that happens to get the first of them would pay for all. So few attempts may show too small
     /// a share, so three standard deviations are added.
     fn others(&self, own: &Own, attempts: u32) -> f64 {
-        let attempts = attempts.min(STRETCHES as u32 - 1);
+        let lately = self.lately.without(own.lately);
+        // The last attempts of a sibling with far less traffic, such as a canary, reach back to before the failures began.
+        let siblings = f64::from(self.serving.saturating_sub(1));
+        let traffic = (lately.total + 1) as f64 / (siblings * f64::from(own.lately.total) + 1.0);
+        let comparable = (f64::from(attempts) * (2.0 * traffic).min(1.0)).ceil() as u32;
+        let attempts = comparable.min(STRETCHES as u32 - 1);
         let failed = self.last[attempts as usize].saturating_sub(failed_in(own.last, attempts));
         let failed = f64::from(failed) + 3.0 * f64::from(failed).sqrt();
-        let total = f64::from(self.serving.saturating_sub(1)) * f64::from(attempts);
+        let total = siblings * f64::from(attempts);
         let last = ((failed + 1.0) / (total + 2.0)).min(0.999);
-        self.lately.without(own.lately).share().max(last)
+        lately.share().max(last)
     }
 }
 
@@ -436,7 +441,8 @@ impl<'a> Comparison<'a> {
         let others = siblings.unserved_share();
         let are_many = match siblings.slow {
             0 => 10 * count >= total,
-            _ => count >= 2 * MIN_FAILURES && 4 * count >= total,
+            // If the siblings have many too, a slow dependency that they share would explain it.
+            slow => count >= 2 * MIN_FAILURES && 4 * count >= total && 10 * slow < siblings.total,
         };
         let qualifies = are_many
             && self.now.since(latest) <= JUST_NOW

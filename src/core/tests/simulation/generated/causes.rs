@@ -56,12 +56,16 @@ impl Policy {
 pub enum Known {
     /// The overload protection limits a service that has no queue, or limits the wrong requests.
     OverloadProtection,
-    /// Versions differ in nearly all of the traffic, so that one of them looks like an endpoint that serves nothing.
+    /// Versions agree on so few requests that one of them looks like an endpoint that serves nothing.
     AllTrafficDisputed,
     /// A placeholder takes so little time that the endpoints which work look slow or busy.
     Placeholder,
     /// Only some endpoints limit a client with 429, and the balancer takes them for overloaded.
     RightlyThrottled,
+    /// One version rejects at once what the other has to work on, so it looks faster or less busy.
+    QuickerVersion,
+    /// Each server has a quota that suffices only if the balancer takes strict turns and nothing is retried.
+    TightQuota,
     /// Most endpoints break connections, and the budget allows fewer retries than the plain proxy makes.
     RetryBudget,
     /// An endpoint that has started or recovered gets less than its share for ten seconds, and the others get more.
@@ -78,7 +82,7 @@ pub enum Known {
 }
 
 impl Known {
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 12] = [
         Self::OverloadProtection,
         Self::AllTrafficDisputed,
         Self::Placeholder,
@@ -89,13 +93,17 @@ impl Known {
         Self::NoHeadroom,
         Self::RightVersionAvoided,
         Self::NextToStop,
+        Self::QuickerVersion,
+        Self::TightQuota,
     ];
 
     pub const fn policies(self) -> &'static [Policy] {
         match self {
             Self::OverloadProtection => &[Policy::OverloadProtection],
             Self::AllTrafficDisputed => &[Policy::Rejections],
-            Self::Placeholder | Self::RightlyThrottled => &[Policy::Balancer],
+            Self::Placeholder => &[Policy::Balancer, Policy::Ejection],
+            Self::RightlyThrottled | Self::QuickerVersion => &[Policy::Balancer],
+            Self::TightQuota => &[Policy::Balancer, Policy::Retries],
             Self::RetryBudget => &[Policy::RetryBudget],
             Self::SlowStart => &[Policy::SlowStart],
             Self::OpenBreaker => &[Policy::Breaker],
@@ -122,8 +130,12 @@ impl Known {
         match self {
             Self::OverloadProtection => comparison.has_engaged_overload_protection,
             Self::AllTrafficDisputed => has(
-                &|event| matches!(event, Event::Upgrade { difference, .. } if undisputed_share(world, difference) < 0.1),
+                &|event| matches!(event, Event::Upgrade { difference, .. } if is_all_disputed(world, difference)),
             ),
+            Self::QuickerVersion => has(
+                &|event| matches!(event, Event::Upgrade { difference, .. } if !matches!(difference, Difference::Breaks(_))),
+            ),
+            Self::TightQuota => world.machines[0].quota.is_some(),
             Self::Placeholder => has(&|event| matches!(event, Event::Placeholder { .. })),
             Self::RetryBudget => has(
                 &|event| matches!(event, Event::Fault { servers, fault: Fault::ResetsHead(_) } if 2 * servers >= world.machines.len()),
@@ -159,8 +171,8 @@ impl Known {
     }
 }
 
-/// The share of all calls that both versions serve.
-fn undisputed_share(world: &World, difference: Difference) -> f64 {
+/// True if both versions serve less than a tenth of all calls, or less than one per second between a proxy and a server.
+fn is_all_disputed(world: &World, difference: Difference) -> bool {
     let (mut served, mut all) = (0.0, 0.0);
     for (index, crowd) in world.crowds.iter().enumerate() {
         all += crowd.rate;
@@ -168,7 +180,7 @@ fn undisputed_share(world: &World, difference: Difference) -> f64 {
             let is_disputed = match difference {
                 Difference::AddsOptional(added) | Difference::AddsRequired(added) => added == number,
                 Difference::Revokes(revoked, _) => revoked == index,
-                Difference::Breaks(_) => return 1.0,
+                Difference::Breaks(_) => return false,
             };
             let popularity = crowd
                 .only
@@ -178,5 +190,5 @@ fn undisputed_share(world: &World, difference: Difference) -> f64 {
             }
         }
     }
-    served / all
+    served < 0.1 * all || served < (world.proxies * world.machines.len()) as f64
 }

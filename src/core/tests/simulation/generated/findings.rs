@@ -4,7 +4,7 @@ use bellwether_core::balance::BalancePolicy;
 
 use super::judge::compare;
 use super::traffic::Traffic;
-use super::world::{Crowd, Difference, Event, Kind, Machine, Operation, Shutdown, Url, World};
+use super::world::{Crowd, Difference, Event, Kind, Machine, Operation, Shutdown, Trouble, Url, World};
 use crate::settings::{Rule, Settings};
 use crate::world::{Fault, OnDisconnect};
 
@@ -317,6 +317,47 @@ fn a_slow_new_operation_is_no_hang_although_the_old_version_rejects_it_at_once()
         first_server(Difference::AddsRequired(0)),
     );
     world.policy = BalancePolicy::RoundRobin;
+    assert_harmless(&world);
+}
+
+#[test]
+fn failures_that_begin_everywhere_do_not_send_all_traffic_to_a_canary() {
+    let machine = |weight: u32| Machine {
+        weight,
+        quota: Some(18.0 * f64::from(weight)),
+        ..MACHINE
+    };
+    let page = Operation {
+        seconds: 0.5,
+        is_wide: true,
+        ..READ
+    };
+    let world = World {
+        crowds: vec![crowd(30.0), crowd(95.0)],
+        ..world(
+            &[machine(1), machine(9)],
+            &[page],
+            0.0,
+            Event::BadRecords { crowd: 1 },
+        )
+    };
+    assert_harmless(&world);
+}
+
+#[test]
+fn a_slow_dependency_of_all_servers_is_not_taken_for_a_hang_of_one() {
+    let slow = Event::Dependency {
+        operations: 1,
+        trouble: Trouble::Slow(8.8),
+        is_gradual: false,
+    };
+    let operations = [0.96, 0.04].map(|popularity| Operation {
+        popularity,
+        url: Url::Plain,
+        ..READ
+    });
+    let mut world = world(&[MACHINE; 3], &operations, 40.0, slow);
+    world.crowds[0].patience = Some(10.0);
     assert_harmless(&world);
 }
 
