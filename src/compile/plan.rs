@@ -3,7 +3,7 @@
 //! Tasks have keys that can be compared, so that the supervisor starts and stops only the difference. No request reads
 //! anything here.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -86,7 +86,7 @@ impl std::fmt::Debug for PlanInputs {
 
 /// The options of a finished snapshot's clusters, for those who have only the plan.
 #[derive(Debug, Clone)]
-pub(crate) struct OptionsByName(HashMap<Arc<str>, Arc<ClusterOptions>>);
+pub(crate) struct OptionsByName(BTreeMap<Arc<str>, Arc<ClusterOptions>>);
 
 impl OptionsByName {
     pub(crate) fn of(clusters: &[Arc<Cluster>]) -> Self {
