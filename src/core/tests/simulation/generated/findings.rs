@@ -351,13 +351,14 @@ fn a_slow_dependency_of_all_servers_is_not_taken_for_a_hang_of_one() {
         trouble: Trouble::Slow(8.8),
         is_gradual: false,
     };
-    let operations = [0.96, 0.04].map(|popularity| Operation {
+    let operations = [0.9, 0.1].map(|popularity| Operation {
         popularity,
         url: Url::Plain,
         ..READ
     });
-    let mut world = world(&[MACHINE; 3], &operations, 40.0, slow);
+    let mut world = world(&[MACHINE; 3], &operations, 80.0, slow);
     world.crowds[0].patience = Some(10.0);
+    world.period = 20.0..28.0;
     assert_harmless(&world);
 }
 
