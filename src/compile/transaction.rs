@@ -213,11 +213,16 @@ fn request(
         (None, None) if verb == Verb::Do => BodyPlan::Request,
         (None, Some(StepContent::None) | None) => BodyPlan::None,
     };
-    let settled_by = written.settled_by.iter().flat_map(|statuses| statuses.iter());
-    Some(RequestPlan {
-        settled_by: settled_by
+    let settled_by = match &written.settled_by {
+        Some(statuses) => (statuses.iter())
             .filter_map(|status| status.value.try_into().ok())
             .collect(),
+        // A REST service responds with 404 if an earlier attempt has deleted the resource, or if the `do` never created it.
+        None if verb == Verb::Undo && method == "DELETE" => vec![404],
+        None => Vec::new(),
+    };
+    Some(RequestPlan {
+        settled_by,
         method: method.to_owned(),
         target,
         headers,

@@ -113,7 +113,7 @@ object! {
         /// Whether a `do` may be sent again when it might already have been executed. Turn it on if the service honours `Idempotency-Key`.
         repeat: Option<Sp<bool>> = none as "true for idempotent methods";
         /// Statuses that the proxy may [treat as final](transactions.md#what-a-response-means). For `do`, a listed 4xx proves that no attempt had any effect. For `confirm` and `undo`, it counts as success. A listed 202, 302 or 303 counts as success even with `Retry-After`.
-        settled_by: Option<Sp<Many<u32>>> = none;
+        settled_by: Option<Sp<Many<u32>>> = none as "404 for an `undo` with DELETE";
     }
 }
 

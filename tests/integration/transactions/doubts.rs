@@ -106,6 +106,29 @@ async fn a_hold_that_is_gone_is_confirmed_only_if_that_is_declared() {
     assert_eq!(result(proxy.web(), "/transfers", "b").await.status, 200);
 }
 
+#[tokio::test]
+async fn a_404_to_a_delete_counts_as_undone_unless_other_statuses_are_listed() {
+    let shop = Shop::new();
+    shop.fail("payment.do", Fault::Status(402));
+    shop.fail("order.undo", Fault::Status(404));
+    let proxy = shop.proxy(&impatient(ORDER)).await;
+    assert_eq!(
+        outcome(&result(proxy.web(), "/orders", "a").await),
+        (402, "undone")
+    );
+    let strict = impatient(ORDER).replace(
+        "DELETE /orders/{transaction}",
+        r#"{ request: "DELETE /orders/{transaction}", settled_by: 410 }"#,
+    );
+    proxy.reload(&shop.config(&strict)).await;
+    post(proxy.web(), "/orders", "b").await;
+    eventually("it is repeated", || {
+        shop.requests().matches("order.undo").count() > 2
+    })
+    .await;
+    assert_eq!(post(proxy.web(), "/orders", "b").await.status, 202);
+}
+
 /// Checks that neither age nor size deletes an unknown transaction.
 pub(super) async fn keeps_unknown(mut shop: Shop) {
     shop.store += ", remember: 1s, max_size: 1KiB";
