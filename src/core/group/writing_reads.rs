@@ -7,6 +7,7 @@
 //!
 //! Invariants:
 //! * A pattern that a replica has served within the last minute is never moved, whatever other requests for it fail.
+//! * A pattern that a replica has served earlier than that is not moved by a single error.
 //! * An instance that fails everything is ejected like any other ([`ReplicaCredit`]), and what its errors have taught is forgotten.
 //! * The number of patterns is bounded, and a read of an ordinary pattern takes no lock.
 
@@ -91,9 +92,10 @@ struct Suspect {
 /// The evidence against a pattern, the weakest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
-    /// One request has failed on the primary too, as any bad request does. The pattern is still a read.
+    /// One request has failed on the primary too, as any bad request does, or a replica has served the pattern before. The pattern
+    /// is still a read.
     FailedOnce,
-    /// That has happened again. A login callback fails like this, because its first run has used up the code.
+    /// A further request has failed on both. A login callback fails like this, because its first run has used up the code.
     FailedTwice,
     /// The primary has served it.
     Confirmed,
@@ -160,11 +162,8 @@ impl WritingReads {
     /// True if a replica has served the pattern recently.
     #[must_use]
     pub fn is_known_read(&self, pattern: PathPattern, now: Moment) -> bool {
-        self.tables.get().is_some_and(|tables| {
-            let mark = tables.served[pattern.slot()].load(Ordering::Relaxed);
-            let age = second(now).saturating_sub(mark & u64::from(u32::MAX));
-            mark >> 32 == pattern.tag() && age <= RECENT.as_secs()
-        })
+        let served = self.tables.get().and_then(|tables| tables.last_served(pattern));
+        served.is_some_and(|at| second(now).saturating_sub(at) <= RECENT.as_secs())
     }
 
     /// Records a request for `path` that has failed on a healthy replica, and whether the primary has then served it.
@@ -178,6 +177,8 @@ impl WritingReads {
         }
         let mut suspects = tables.lock();
         let standing = match (has_succeeded, suspects.get(&pattern)) {
+            // A replica cancels a query now and then, and a rare report must not lose its replica for that.
+            (_, None) if tables.last_served(pattern).is_some() => Standing::FailedOnce,
             (true, _) => Standing::Confirmed,
             (false, Some(known)) => known.standing.max(Standing::FailedTwice),
             (false, None) => Standing::FailedOnce,
@@ -266,6 +267,12 @@ impl WritingReads {
 }
 
 impl Tables {
+    /// The second in which a replica last served the pattern.
+    fn last_served(&self, pattern: PathPattern) -> Option<u64> {
+        let mark = self.served[pattern.slot()].load(Ordering::Relaxed);
+        (mark >> 32 == pattern.tag()).then_some(mark & u64::from(u32::MAX))
+    }
+
     fn lock(&self) -> MutexGuard<'_, BTreeMap<PathPattern, Suspect>> {
         // The map is sound after every statement.
         self.suspects.lock().unwrap_or_else(PoisonError::into_inner)
@@ -384,6 +391,18 @@ mod tests {
             }
             assert_eq!(is_moved(&reads, "/items/1"), is_expected);
         }
+    }
+
+    #[test]
+    fn a_rare_report_that_replicas_have_served_moves_only_after_two_errors_in_a_row() {
+        let (reads, report) = (working(), PathPattern::of("/report", None));
+        for hour in [0, 3600] {
+            reads.served_by_replica(report, at(hour));
+            repeat(&reads, "/report", true, hour + 600);
+            assert!(!is_moved(&reads, "/report") && reads.confirmed().is_empty());
+        }
+        repeat(&reads, "/report", true, 4800);
+        assert!(is_moved(&reads, "/report"));
     }
 
     #[test]
