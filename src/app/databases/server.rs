@@ -81,6 +81,8 @@ pub(super) struct Server {
     /// Time at which the running question counts as unanswered, once more.
     pub(super) overdue_at: Moment,
     pub(super) connection: Option<Connection>,
+    /// Earliest time at which a connection that the server has closed is replaced.
+    may_reconnect_at: Moment,
     /// Address of the last connection.
     pub(super) peer: Option<SocketAddress>,
     /// Last report, which outlasts failures.
@@ -142,6 +144,7 @@ impl Server {
             shutdown: Shutdown::None,
             overdue_at: Moment::FAR_FUTURE,
             connection: None,
+            may_reconnect_at: Moment::ZERO,
             peer: None,
             report: None,
             patroni_report: None,
@@ -179,12 +182,15 @@ impl Server {
     }
 
     /// Brings the next probe forward if the database has closed the kept connection. That is the first sign of a crash, because the
-    /// applications in front of it still accept requests, only to fail them.
+    /// applications in front of it still accept requests, only to fail them. Only a server that keeps closing connections is
+    /// given a pause.
     pub(super) fn hurry_if_closed(&mut self, cx: &mut Context<'_>) -> bool {
         let has_closed = (self.connection.as_mut()).is_some_and(|kept| kept.has_just_closed(cx));
         if has_closed {
             self.turn.is_urgent = true;
-            self.turn.not_before = self.turn.sent_at.unwrap_or_default().plus(CONNECT_GAP);
+            self.turn.not_before = self.may_reconnect_at;
+            let last_probe = self.turn.sent_at.unwrap_or_default();
+            self.may_reconnect_at = self.may_reconnect_at.max(last_probe).plus(CONNECT_GAP);
         }
         has_closed
     }

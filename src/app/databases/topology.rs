@@ -138,8 +138,10 @@ pub(super) const fn remedy_for_detached(engine: Engine) -> &'static str {
         }
         Engine::Mysql => {
             "Check this replica's source and threads with `SHOW REPLICA STATUS`. It gets no traffic \
-             until it follows the primary. To promote it instead, make sure that the primary is stopped, and run `STOP \
-             REPLICA; RESET REPLICA ALL; SET GLOBAL read_only = 0`."
+             until it follows the primary. To promote it instead, make sure that the primary is stopped, and run \
+             `START REPLICA SQL_THREAD`. Wait until it has applied its relay log, so that `Exec_Master_Log_Pos` equals \
+             `Read_Master_Log_Pos` (MySQL says `Source` for `Master`). Only then run `STOP REPLICA; RESET REPLICA ALL; \
+             SET GLOBAL read_only = 0`, which deletes that log."
         }
         _ => {
             "Check this replica's `replicaof` and `masterauth`, or wait until it has synchronized. \

@@ -3,7 +3,7 @@ use std::process::{Command, Output};
 use super::{EVENTUAL, Site, asked_again, explains, reads_go_to};
 use crate::support::client::{Answer, ask, get};
 use crate::support::daemon::{Daemon, ReservedPort};
-use crate::support::group::{phase_is, write};
+use crate::support::group::{group, phase_is, write};
 use crate::support::pki::{Authority, Issued};
 use crate::support::proxy::{proxy, with};
 use crate::support::{eventually, eventually_async};
@@ -145,6 +145,43 @@ async fn a_replica_of_mariadb_serves_only_for_its_own_primary_and_outlives_it() 
     explains(&own_proxy, "is down").await;
     asked_again(&own_proxy).await;
     reads_go_to(&own_proxy, "/", "b").await;
+}
+
+#[tokio::test]
+async fn the_advice_for_a_promotion_keeps_what_the_replica_has_not_applied_yet() {
+    let mut authority = Authority::new("databases");
+    let issued = authority.issue("server", &["db.test"]);
+    let (a, b) = tokio::join!(MariaDb::start(&issued), MariaDb::start(&issued));
+    b.follow(&a);
+    let site = Site::new(&[("a", a.port.address()), ("b", b.port.address())]);
+    let proxy = proxy(&site.config(EVENTUAL, "preset: mysql, user: root")).await;
+    reads_go_to(&proxy, "/", "b").await;
+    b.sql("stop slave sql_thread");
+    a.sql("create database shop; create table shop.orders (id int); insert into shop.orders values (7)");
+    // The read and the executed position are the seventh and the twenty-second column.
+    let position = |column: usize| {
+        let status = b.sql("show replica status");
+        status.split('\t').nth(column).unwrap().to_owned()
+    };
+    let written = a.sql("show master status");
+    eventually("it has received the order", || {
+        written.split('\t').nth(1) == Some(&position(6))
+    })
+    .await;
+    explains(&proxy, "does not follow").await;
+    let advice = group(&proxy).await.to_string();
+    drop(a);
+
+    let advice = advice.split_once("To promote it").unwrap().1;
+    let quoted: Vec<_> = advice.split('`').skip(1).step_by(2).collect();
+    b.sql(quoted[0]);
+    eventually("it has applied its relay log", || position(21) == position(6)).await;
+    b.sql(quoted.iter().find(|sql| sql.contains("RESET")).unwrap());
+    assert_eq!(b.sql("select id from shop.orders"), "7");
+    eventually_async("it gets the writes", || async {
+        write(&proxy, "").await.text() == "b"
+    })
+    .await;
 }
 
 #[tokio::test]

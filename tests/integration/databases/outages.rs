@@ -113,6 +113,26 @@ async fn without_a_primary_a_read_waits_for_a_write_that_the_replica_lacks() {
 }
 
 #[tokio::test]
+async fn a_read_that_has_waited_out_a_long_stall_is_served_by_the_primary() {
+    let ([primary, replica], [a, b]) = pair().await;
+    let site = Site::new(&[("a", a), ("b", b)]);
+    let proxy = proxy(&site.config(SESSIONS, "preset: redis, timeout: 250ms")).await;
+    reads_go_to(&proxy, "/", "b").await;
+    replica.ask(&["client", "pause", "60000", "write"]);
+    primary.ask(&["set", "key", "1"]);
+    write(&proxy, "").await;
+    primary.signal(Signal::STOP);
+    phase_is(&proxy, "leader_unreachable").await;
+    let address = proxy.web();
+    let read = tokio::spawn(async move { get(address, "/").await });
+    // The stall has to outlast the default `hold`.
+    tokio::time::sleep(Duration::from_secs(11)).await;
+    primary.signal(Signal::CONT);
+    let read = read.await.unwrap();
+    assert_eq!((&*read.text(), is_degraded(&read)), ("a", false));
+}
+
+#[tokio::test]
 async fn a_crash_is_noticed_before_the_next_probe_but_a_closed_connection_is_no_crash() {
     let ([mut primary, _replica], [a, b]) = pair().await;
     let site = Site::new(&[("a", a), ("b", b)]);

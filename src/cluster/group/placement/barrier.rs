@@ -176,15 +176,15 @@ impl Placement {
     fn patience_ends(&self, view: &LeaderKnowledge, now: Moment) -> Moment {
         let routing = &self.routing;
         let is_stalled = self.leadership.group.queue.is_stalled(now);
-        let patience = match view.phase {
+        let ends = match view.phase {
             // The claim has expired, and the next answer will renew it or change the phase.
-            GroupPhase::Steady => return self.leader_deadline(),
-            _ if is_stalled && routing.deadline != Moment::FAR_FUTURE => {
-                routing.deadline.since(routing.since)
-            }
-            _ => self.leadership.max_wait(),
+            GroupPhase::Steady => Moment::FAR_FUTURE,
+            // A stall ends a little before its leader is confirmed, and a read must not give up in between.
+            _ if !is_stalled => self.leadership.wait_ends(view.since),
+            _ if routing.deadline == Moment::FAR_FUTURE => view.since.plus(self.leadership.max_wait()),
+            _ => view.since.plus(routing.deadline.since(routing.since)),
         };
-        view.since.plus(patience).min(self.leader_deadline())
+        ends.min(self.leader_deadline())
     }
 
     /// Waits until something is learned about the group, or until then.
