@@ -15,7 +15,7 @@ const IN_A_ROW: u32 = 13;
 /// Time without a wasted request after which the evidence is forgotten.
 pub(super) const STALE: Duration = Duration::from_secs(10);
 /// Time for which the operations are watched, to see whether more patient clients still get their responses.
-const WATCH: Duration = Duration::from_secs(1);
+pub(super) const WATCH: Duration = Duration::from_secs(1);
 pub(super) const LEAST_WATCH: Duration = Duration::from_millis(750);
 
 /// An attempt that was given up.

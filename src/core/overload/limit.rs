@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::evidence::Patience;
+use super::evidence::{Patience, WATCH};
 use super::growth::Rise;
 use super::normal::Normal;
 use super::rates::Rate;
@@ -119,8 +119,6 @@ pub(super) struct Episode {
     patience: Patience,
     /// Requests per second that clients sent when it began.
     offered: f32,
-    /// True once they have sent clearly more than the service is known to cope with.
-    pub(super) has_more_load: bool,
     workers: u32,
     /// Least limit, which is the number of endpoints.
     floor: u32,
@@ -142,7 +140,6 @@ impl Episode {
             stage: Stage::Draining(Draining::new(service, patience.mean, offered, now)),
             patience,
             offered,
-            has_more_load: false,
             workers: service.normal.workers(),
             floor: 1,
             slots: BTreeSet::new(),
@@ -168,9 +165,17 @@ impl Episode {
         self.since.minus(self.patience.longest + CALM)
     }
 
-    /// False if the load has not risen, or if the responses have stopped without first getting slower and none has come since.
-    pub(super) const fn has_sign_of_queue(&self) -> bool {
-        self.has_more_load && self.last_response.is_some()
+    /// False if the responses have stopped without first getting slower, and none has come since.
+    pub(super) const fn has_slowed(&self) -> bool {
+        self.last_response.is_some()
+    }
+
+    /// True if the service has had ample time for what it was sent during the clients' last wait and the watch, and for a probe.
+    pub(super) fn has_drained_in_vain(&self, now: Moment) -> bool {
+        matches!(self.stage, Stage::Draining(draining) if {
+            let backlog = (self.patience.mean + WATCH).as_secs_f32() * self.offered / draining.throughput;
+            now.since(draining.since).saturating_sub(self.patience.mean).as_secs_f32() > 1.5 * backlog
+        })
     }
 
     pub(super) const fn is_draining(&self) -> bool {
@@ -237,8 +242,8 @@ impl Episode {
     pub(super) fn answered(
         &mut self,
         slot: Option<&Slot>,
-        sent: Moment,
-        took: Duration,
+        (sent, took): (Moment, Duration),
+        has_more_load: bool,
         now: Moment,
     ) -> Verdict {
         self.last_response = Some(now);
@@ -248,9 +253,12 @@ impl Episode {
         match &mut self.stage {
             Stage::Draining(draining) if sent < draining.since => {
                 if self.patience.is_exceeded_by(took) {
-                    // Each of these requests would have found the queue longer than the one before it.
+                    // Patient clients are still served, so only the signs of a queue justify going on. Each of these requests would have
+                    // found it longer than the one before it.
                     let first = *draining.straggler.get_or_insert(Rise { at: now, took });
-                    if now.since(first.at) >= first.took / 3 && took <= first.took + first.took / 20 {
+                    let is_steady =
+                        now.since(first.at) >= first.took / 3 && took <= first.took + first.took / 20;
+                    if is_steady || !has_more_load {
                         return Verdict::LimitDoesNotHelp;
                     }
                 }

@@ -283,7 +283,7 @@ impl Protection {
                 if abandonment == Abandonment::Overtaken {
                     self.stop_reuse(now.plus(WITHOUT_REUSE), wasted.sent_per_second(), endpoints);
                 }
-                state.abandoned((&wasted, source.page), slot.as_ref(), abandonment, endpoints, now);
+                state.abandoned((&wasted, source), slot.as_ref(), abandonment, endpoints, now);
             }
         });
     }

@@ -46,13 +46,16 @@ impl State {
     pub(super) fn expire(&mut self, now: Moment) {
         self.episode.take_if(|episode| episode.is_over(now));
         self.evidence.take_if(|evidence| evidence.is_stale(now));
+        // A backlog would be gone by now, so the traffic is not what makes the service slow.
+        self.demand.has_risen &=
+            !(self.episode.as_ref()).is_some_and(|episode| episode.has_drained_in_vain(now));
     }
 
     /// True if a request that `arrived` at that time has to wait for a slot.
     pub(super) fn holds(&self, source: Source, arrived: Moment, now: Moment) -> bool {
         self.episode.as_ref().is_some_and(|episode| {
-            // A slow service still executes a write whose client has left, so holding that back needs a sign of a queue.
-            (!source.is_write || episode.has_sign_of_queue())
+            // A slow service still executes a write whose client has left, so holding that back needs the signs of a queue.
+            (!source.is_write || (self.demand.has_risen && episode.has_slowed()))
                 && self.operations.is_starving(source.page, episode.began())
                 && !episode.is_outwaited(arrived, now)
         })
@@ -100,7 +103,7 @@ impl State {
         let is_late = patience.is_some_and(|patience| patience.is_exceeded_by(took));
         if let Some(episode) = self.episode.as_mut().filter(|_| was_starving || slot.is_some()) {
             episode.count_response(end, now);
-            if episode.answered(slot, sent, took, now) == Verdict::LimitDoesNotHelp {
+            if episode.answered(slot, (sent, took), self.demand.has_risen, now) == Verdict::LimitDoesNotHelp {
                 self.released = now.plus(episode.patience().mean / 8);
                 self.episode = None;
             }
@@ -171,6 +174,7 @@ impl State {
         }
         if overdue_after.is_some() {
             self.suspicious_until = now.plus(STALE);
+            self.demand.abandoned(wasted);
         }
         if !is_unusual {
             return Abandonment::Ordinary;
@@ -186,13 +190,16 @@ impl State {
 
     pub(super) fn abandoned(
         &mut self,
-        (wasted, page): (&Wasted, Page),
+        (wasted, source): (&Wasted, Source),
         slot: Option<&Slot>,
         abandonment: Abandonment,
         endpoints: u32,
         now: Moment,
     ) {
-        let own = self.operations.get(page).map(|operation| operation.normal);
+        if source.is_write && slot.is_none() && !self.demand.has_risen {
+            return;
+        }
+        let own = self.operations.get(source.page).map(|operation| operation.normal);
         let normal = own
             .filter(|own| !own.is_rare())
             .unwrap_or(self.operations.rare.normal);
@@ -204,19 +211,16 @@ impl State {
         } else if abandonment == Abandonment::Starved && wasted.sent.at >= self.released {
             let evidence = self.evidence.get_or_insert_with(|| Evidence::new(now));
             evidence.add(wasted, now);
-            // Patient clients have something to lose, unless their responses have stopped, or have kept getting much slower.
+            // Patient clients have something to lose, unless their responses have stopped, or more load keeps making them slower.
             let are_all_lost = self.late.is_none_or(|(first, latest)| {
                 let has_grown = latest.took >= first.took.mul_f32(1.5) && now.since(first.at) >= first.took;
-                has_grown || now.since(latest.at) >= latest.took
+                (has_grown && self.demand.has_risen) || now.since(latest.at) >= latest.took
             });
             if are_all_lost && evidence.suffices(wasted, &normal) {
                 let offered = wasted.sent_per_second();
                 self.episode = Some(Episode::new(service, evidence.patience(), offered, now));
                 self.evidence = None;
             }
-        }
-        if let Some(episode) = &mut self.episode {
-            episode.has_more_load |= abandonment == Abandonment::Starved && self.demand.has_risen(wasted);
         }
     }
 }

@@ -263,7 +263,11 @@ fn advice_against(kind: FailureKind<'_>, name: &str) -> String {
     };
     let slow = |limit: &str| format!("Find out why {name} is slow, or raise {limit}.");
     match (reason, reason.fault()) {
-        (Reason::Overflow | Reason::QueueFull | Reason::QueueTimeout, _) => {
+        (Reason::QueueTimeout, _) => format!(
+            "Add endpoints, or raise the concurrency limit if {name} can handle more load. If the requests come in bursts and \
+             their clients can wait, raise `limits.queue_timeout` instead."
+        ),
+        (Reason::Overflow | Reason::QueueFull, _) => {
             format!("Add endpoints, or raise the concurrency limit if {name} can handle more load.")
         }
         (Reason::FaultInjected, _) => "Remove `fault` from the route when the test is over.".to_owned(),

@@ -290,3 +290,59 @@ fn a_patient_minority_without_much_time_to_spare_is_served() {
         );
     }
 }
+
+/// A database that slows down to `slowest` seconds, by `slope` seconds in each second.
+fn gradually_slower(slope: f64, slowest: f64) -> Varying {
+    varying(move |at, _| (0.1 + (at - 12.0).max(0.0) * slope).min(slowest))
+}
+
+fn webhooks(rate: Varying, tries: u32) -> Clients {
+    Clients {
+        method: "POST",
+        patience: fixed(2.0),
+        tries,
+        ..Clients::new(rate, gradually_slower(0.325, 4.0))
+    }
+}
+
+#[test]
+fn the_retries_of_one_sender_do_not_cost_another_its_writes() {
+    for rate in [4.0, 8.0, 100.0] {
+        let mut clients = vec![webhooks(fixed(rate), 1), webhooks(fixed(rate), 3)];
+        is_untouched("alone", &Situation::new(SPARE, clients.clone()));
+        clients.push(Clients {
+            path: "/pages",
+            ..pages(20.0)
+        });
+        is_untouched("beside healthy pages", &Situation::new(SPARE, clients));
+    }
+}
+
+#[test]
+fn writes_are_sent_again_once_a_backlog_cannot_explain_the_slowness() {
+    let rising = varying(|at, _| if at < 12.0 { 15.0 } else { 30.0 });
+    let situation = Situation {
+        seconds: 200.0,
+        ..Situation::new(SPARE, vec![webhooks(rising, 1)])
+    };
+    for seed in 0..SEEDS {
+        let held = situation.run(true, seed).held[0];
+        assert!(held < 12 * 30, "{held} were held, seed {seed}");
+    }
+}
+
+#[test]
+fn a_patient_minority_is_served_through_a_gradual_slowdown() {
+    for (slowest, impatient, patient) in [(8.0, 3.0, 10.0), (5.0, 2.0, 6.0)] {
+        let clients = |rate, patience| Clients {
+            patience: fixed(patience),
+            tries: 1,
+            ..Clients::new(fixed(rate), gradually_slower(0.45, slowest))
+        };
+        let situation = Situation::new(SPARE, vec![clients(5.0, patient), clients(25.0, impatient)]);
+        for seed in 0..10 {
+            let served = situation.run(true, seed).served(0, 0.0);
+            assert!(served > 0.99, "{slowest} s, seed {seed}: {served}");
+        }
+    }
+}

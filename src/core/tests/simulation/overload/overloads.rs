@@ -102,6 +102,20 @@ fn capacity_reaches_clients_under_lasting_overload() {
 }
 
 #[test]
+fn a_service_that_gets_only_writes_is_protected_after_a_jump_in_traffic() {
+    for shape in Shape::all().filter(|shape| !shape.is_sparse()) {
+        for load in [2.0, 5.0] {
+            let writers = Clients {
+                method: "POST",
+                ..shape.clients(load, ONSET)
+            };
+            let situation = shape.serving(vec![writers]);
+            shape.keeps(0.9, ONSET + 35.0, &format!("{load} times"), &situation);
+        }
+    }
+}
+
+#[test]
 fn a_proxy_that_starts_into_an_overload_protects_the_service() {
     for shape in Shape::all() {
         let share = if shape.is_sparse() { 0.65 } else { 0.85 };

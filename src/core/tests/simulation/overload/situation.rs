@@ -37,6 +37,7 @@ pub fn about(mean: f64, rng: &mut Prng) -> f64 {
 #[derive(Clone)]
 pub struct Clients {
     pub rate: Varying,
+    pub method: &'static str,
     pub path: &'static str,
     /// Number of different paths below `path`.
     pub paths: u32,
@@ -58,6 +59,7 @@ impl Clients {
     pub fn new(rate: Varying, work: Varying) -> Self {
         Self {
             rate,
+            method: "GET",
             path: "/items",
             paths: 1,
             addresses: 0..1,
@@ -78,7 +80,7 @@ impl Clients {
             leaves: Some(Duration::from_secs_f64((self.patience)(at, rng))),
             needs_worker: self.needs_worker,
             priority: self.priority,
-            ..Order::new("GET", &target, address)
+            ..Order::new(self.method, &target, address)
         };
         Call {
             tries: self.tries,

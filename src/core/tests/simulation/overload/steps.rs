@@ -98,6 +98,31 @@ fn a_queue_is_reported_only_while_responses_keep_getting_slower() {
 }
 
 #[test]
+fn the_estimate_of_the_workers_holds_for_a_service_that_has_become_slower() {
+    // Sixteen workers get 25 requests per second. From second 10 on, each takes 800 ms instead of 100 ms.
+    let protection = Protection::default();
+    let source = Source::new(Page::of("GET", "/", None), 1);
+    let mut ends: Vec<u64> = Vec::new();
+    for arrival in (0..40_000).step_by(40) {
+        let ahead = ends.iter().filter(|end| **end > arrival).count();
+        let start = ends
+            .iter()
+            .nth_back(15)
+            .map_or(arrival, |free| arrival.max(*free));
+        let end = start + if arrival < 10_000 { 100 } else { 800 };
+        ends.push(end);
+        let sent = protection.send(ahead as u32, at(arrival));
+        let took = (AttemptEnd::Success, Duration::from_millis(end - arrival));
+        protection.record((sent, source), None, took, (1, || 0), at(end));
+    }
+    let workers = protection
+        .growing_queue(at(ends[ends.len() - 1]))
+        .unwrap()
+        .workers;
+    assert!((12..=17).contains(&workers), "{workers}");
+}
+
+#[test]
 fn writes_are_held_only_if_the_load_has_risen_and_responses_got_slower() {
     for (last_took, interval, is_held) in [(300, 50, false), (2500, 100, false), (2500, 50, true)] {
         let protection = Protection::default();
