@@ -308,7 +308,7 @@ const UNSEEN: &[&str] = &[
     "cors.insecure_any_origin", "listener.sni.alpn", "listener.sni.terminate", "leader.dbname", "leader.sentinel.user",
     "route.files.fallback", "runtime.buffer.max_disk", "listener.postgres.consistency.max_staleness",
     "listener.postgres.consistency.policy",
-    "health_check.step.expect_hex", "health_check.step.send_hex",
+    "health_check.step.expect", "health_check.step.expect_hex", "health_check.step.send_hex", "runtime.buffer.directory",
     // Effective only once a mesh knows its Services.
     "caller_rule.peers", "caller_rule.set", "cluster.service.name", "cluster.service.node_local", "leader.sentinel.cluster",
     "route.match.service",
