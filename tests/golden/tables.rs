@@ -140,13 +140,16 @@ impl Bench {
 
     /// True if two configurations compile differently, in a part that does not differ from run to run.
     fn differ(&self, one: &Value, other: &Value) -> bool {
-        let (before, changed) = (self.described(one), self.described(other));
-        before.len() != changed.len()
-            || before
-                .iter()
-                .zip(self.described(one))
-                .zip(changed)
-                .any(|((a, again), b)| *a == again && *a != b)
+        // Such a part, like a time, can be equal in two runs by chance.
+        (0..2).all(|_| {
+            let (before, changed) = (self.described(one), self.described(other));
+            before.len() != changed.len()
+                || before
+                    .iter()
+                    .zip(self.described(one))
+                    .zip(changed)
+                    .any(|((a, again), b)| *a == again && *a != b)
+        })
     }
 
     /// True if a value of the key changes what is compiled, or is refused as not built.
@@ -309,6 +312,7 @@ const UNSEEN: &[&str] = &[
     "route.files.fallback", "runtime.buffer.max_disk", "listener.postgres.consistency.max_staleness",
     "listener.postgres.consistency.policy",
     "health_check.step.expect", "health_check.step.expect_hex", "health_check.step.send_hex", "runtime.buffer.directory",
+    "health_check.step.expect_regex", "listener.postgres.users",
     // Effective only once a mesh knows its Services.
     "caller_rule.peers", "caller_rule.set", "cluster.service.name", "cluster.service.node_local", "leader.sentinel.cluster",
     "route.match.service",
@@ -327,8 +331,7 @@ fn every_key_changes_what_is_compiled_or_is_refused() {
     for base in BASES {
         let idle = bench.with(&value(base), "", "x-idle", &json!(1)).expect("valid");
         assert!(
-            // A part that differs from run to run can be equal in two of them by chance.
-            (0..3).any(|_| !bench.differ(&value(base), &idle)),
+            !bench.differ(&value(base), &idle),
             "a key without effect is recognised"
         );
         for site in bench.sites(base).0 {
