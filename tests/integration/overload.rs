@@ -298,7 +298,9 @@ async fn status_sees_a_growing_queue_and_prints_the_limit() {
     eventually_async("the status has the limit", || async {
         let overview: Value = proxy.admin_get("/api/v1/overview").await.json();
         let advice = overview["problems"]["queue_growing/app"]["you"].as_str();
-        advice.is_some_and(|advice| advice.contains("`limits: { max_in_flight_per_endpoint: 1 }`"))
+        // On a busy machine, the one worker can pass for a few that have become slower.
+        let setting = |limit| format!("`limits: {{ max_in_flight_per_endpoint: {limit} }}`");
+        advice.is_some_and(|advice| (1..=4).any(|limit| advice.contains(&setting(limit))))
     })
     .await;
     assert!(

@@ -65,6 +65,8 @@ pub(super) struct Evidence {
     patience: Patience,
     /// Their number, less two for each response that a more patient client has got.
     lead: u32,
+    /// Number of writes among them.
+    writes: u32,
     first: Moment,
     last: Moment,
 }
@@ -74,13 +76,15 @@ impl Evidence {
         Self {
             patience: Patience::default(),
             lead: 0,
+            writes: 0,
             first: now,
             last: now,
         }
     }
 
-    pub(super) fn add(&mut self, wasted: &Wasted, now: Moment) {
+    pub(super) fn add(&mut self, wasted: &Wasted, is_write: bool, now: Moment) {
         self.patience.add(wasted.waited);
+        self.writes = self.writes.saturating_add(is_write.into());
         self.lead = self.lead.saturating_add(1);
         self.last = now;
     }
@@ -107,6 +111,10 @@ impl Evidence {
             WATCH
         };
         self.lead >= IN_A_ROW && backlog >= patience && self.last.since(self.first) >= watch
+    }
+
+    pub(super) fn share_of_writes(&self) -> f32 {
+        self.writes as f32 / self.patience.clients.max(1) as f32
     }
 
     pub(super) const fn patience(&self) -> Patience {

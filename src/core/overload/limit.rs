@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::evidence::{Patience, WATCH};
+use super::evidence::{Evidence, Patience, WATCH};
 use super::growth::Rise;
 use super::normal::Normal;
 use super::rates::Rate;
@@ -119,6 +119,8 @@ pub(super) struct Episode {
     patience: Patience,
     /// Requests per second that clients sent when it began.
     offered: f32,
+    /// True if the writes among them would occupy most of the service. Otherwise it is enough to hold back the reads.
+    has_many_writes: bool,
     workers: u32,
     /// Least limit, which is the number of endpoints.
     floor: u32,
@@ -134,12 +136,15 @@ pub(super) struct Episode {
 }
 
 impl Episode {
-    pub(super) fn new(service: Service, patience: Patience, offered: f32, now: Moment) -> Self {
+    pub(super) fn new(service: Service, evidence: &Evidence, offered: f32, now: Moment) -> Self {
+        let patience = evidence.patience();
+        let draining = Draining::new(service, patience.mean, offered, now);
         Self {
             since: now,
-            stage: Stage::Draining(Draining::new(service, patience.mean, offered, now)),
+            stage: Stage::Draining(draining),
             patience,
             offered,
+            has_many_writes: offered * evidence.share_of_writes() > draining.throughput / 2.0,
             workers: service.normal.workers(),
             floor: 1,
             slots: BTreeSet::new(),
@@ -165,9 +170,9 @@ impl Episode {
         self.since.minus(self.patience.longest + CALM)
     }
 
-    /// False if the responses have stopped without first getting slower, and none has come since.
-    pub(super) const fn has_slowed(&self) -> bool {
-        self.last_response.is_some()
+    /// False if there are few writes, or if the responses have stopped without first getting slower and none has come since.
+    pub(super) const fn may_hold_writes(&self) -> bool {
+        self.has_many_writes && self.last_response.is_some()
     }
 
     /// True if the service has had ample time for what it was sent during the clients' last wait and the watch, and for a probe.

@@ -31,7 +31,7 @@ pub(super) struct Normal {
     time: f32,
     /// Usual number of requests that are ahead of one at its endpoint.
     concurrency: f32,
-    /// Time of the last response to a request with the usual number ahead of it, in seconds.
+    /// Response time without a queue, in seconds. It is the normal one, unless the last request with few others ahead was slow.
     unqueued: f32,
     /// The most requests that an endpoint has lately had while one of them took no longer than that.
     most_unqueued: f32,
@@ -101,7 +101,12 @@ impl Normal {
             false => (ahead as f32).clamp(self.concurrency / drift, self.concurrency.max(1.0) * drift),
         };
         if self.copes_with(ahead) {
-            self.unqueued = took;
+            let behind_others = self.time * ((ahead as f32 + 1.0) / self.concurrency.max(1.0)).max(1.0);
+            self.unqueued = if took > 1.5 * behind_others {
+                took
+            } else {
+                self.time
+            };
         }
         self.most_unqueued /= drift;
         if took <= 1.02 * self.unqueued {

@@ -55,7 +55,7 @@ impl State {
     pub(super) fn holds(&self, source: Source, arrived: Moment, now: Moment) -> bool {
         self.episode.as_ref().is_some_and(|episode| {
             // A slow service still executes a write whose client has left, so holding that back needs the signs of a queue.
-            (!source.is_write || (self.demand.has_risen && episode.has_slowed()))
+            (!source.is_write || (self.demand.has_risen && episode.may_hold_writes()))
                 && self.operations.is_starving(source.page, episode.began())
                 && !episode.is_outwaited(arrived, now)
         })
@@ -210,7 +210,7 @@ impl State {
             }
         } else if abandonment == Abandonment::Starved && wasted.sent.at >= self.released {
             let evidence = self.evidence.get_or_insert_with(|| Evidence::new(now));
-            evidence.add(wasted, now);
+            evidence.add(wasted, source.is_write, now);
             // Patient clients have something to lose, unless their responses have stopped, or more load keeps making them slower.
             let are_all_lost = self.late.is_none_or(|(first, latest)| {
                 let has_grown = latest.took >= first.took.mul_f32(1.5) && now.since(first.at) >= first.took;
@@ -218,7 +218,7 @@ impl State {
             });
             if are_all_lost && evidence.suffices(wasted, &normal) {
                 let offered = wasted.sent_per_second();
-                self.episode = Some(Episode::new(service, evidence.patience(), offered, now));
+                self.episode = Some(Episode::new(service, evidence, offered, now));
                 self.evidence = None;
             }
         }

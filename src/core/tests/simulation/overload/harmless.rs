@@ -319,6 +319,17 @@ fn the_retries_of_one_sender_do_not_cost_another_its_writes() {
 }
 
 #[test]
+fn a_jump_in_reads_does_not_cost_a_few_senders_their_writes() {
+    let reads = Clients {
+        method: "GET",
+        ..webhooks(varying(|at, _| if at < 12.0 { 15.0 } else { 50.0 }), 1)
+    };
+    let situation = Situation::new(SPARE, vec![webhooks(fixed(6.0), 1), reads]);
+    assert!(situation.run(true, 0).held[1] > 0, "the protection engages");
+    is_untouched("writes", &situation);
+}
+
+#[test]
 fn writes_are_sent_again_once_a_backlog_cannot_explain_the_slowness() {
     let rising = varying(|at, _| if at < 12.0 { 15.0 } else { 30.0 });
     let situation = Situation {

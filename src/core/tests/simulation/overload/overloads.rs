@@ -102,15 +102,22 @@ fn capacity_reaches_clients_under_lasting_overload() {
 }
 
 #[test]
-fn a_service_that_gets_only_writes_is_protected_after_a_jump_in_traffic() {
-    for shape in Shape::all().filter(|shape| !shape.is_sparse()) {
-        for load in [2.0, 5.0] {
-            let writers = Clients {
-                method: "POST",
-                ..shape.clients(load, ONSET)
-            };
-            let situation = shape.serving(vec![writers]);
-            shape.keeps(0.9, ONSET + 35.0, &format!("{load} times"), &situation);
+fn a_service_that_gets_writes_is_protected_after_a_jump_in_traffic() {
+    // A proxy with fewer requests cannot always tell a jump from chance.
+    let is_busy = |shape: &Shape| (10.0..50.0).contains(&(shape.capacity() / shape.proxies as f64));
+    for shape in Shape::all().filter(is_busy) {
+        for (load, writes) in [(2.0, 1.0), (5.0, 1.0), (2.0, 0.15), (2.0, 0.3), (2.0, 0.5)] {
+            let clients = [("POST", writes), ("GET", 1.0 - writes)].map(|(method, share)| {
+                let all = shape.clients(load, ONSET);
+                let rate = all.rate.clone();
+                Clients {
+                    method,
+                    rate: varying(move |at, rng| (share * rate(at, rng)).max(1e-9)),
+                    ..all
+                }
+            });
+            let name = format!("{load} times, {writes} writes");
+            shape.keeps(0.9, ONSET + 35.0, &name, &shape.serving(clients.into()));
         }
     }
 }

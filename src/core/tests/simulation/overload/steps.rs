@@ -98,38 +98,42 @@ fn a_queue_is_reported_only_while_responses_keep_getting_slower() {
 }
 
 #[test]
-fn the_estimate_of_the_workers_holds_for_a_service_that_has_become_slower() {
-    // Sixteen workers get 25 requests per second. From second 10 on, each takes 800 ms instead of 100 ms.
-    let protection = Protection::default();
-    let source = Source::new(Page::of("GET", "/", None), 1);
-    let mut ends: Vec<u64> = Vec::new();
-    for arrival in (0..40_000).step_by(40) {
-        let ahead = ends.iter().filter(|end| **end > arrival).count();
-        let start = ends
-            .iter()
-            .nth_back(15)
-            .map_or(arrival, |free| arrival.max(*free));
-        let end = start + if arrival < 10_000 { 100 } else { 800 };
-        ends.push(end);
-        let sent = protection.send(ahead as u32, at(arrival));
-        let took = (AttemptEnd::Success, Duration::from_millis(end - arrival));
-        protection.record((sent, source), None, took, (1, || 0), at(end));
+fn the_workers_are_estimated_after_more_traffic_and_after_a_slowdown() {
+    // The time between two requests and the time that each takes change at second 10.
+    for (workers, before, after) in [
+        (1, (110, 100), (50, 100)),
+        (8, (80, 300), (28, 300)),
+        (8, (50, 300), (20, 300)),
+        (16, (40, 100), (40, 800)),
+    ] {
+        let protection = Protection::default();
+        let source = Source::new(Page::of("GET", "/", None), 1);
+        let (mut ends, mut arrival) = (Vec::<u64>::new(), 0);
+        while arrival < 20_000 {
+            let (interval, work) = if arrival < 10_000 { before } else { after };
+            let ahead = ends.iter().filter(|end| **end > arrival).count();
+            let free = ends.iter().nth_back(workers - 1).copied();
+            let end = arrival.max(free.unwrap_or(0)) + work;
+            ends.push(end);
+            let sent = protection.send(ahead as u32, at(arrival));
+            let took = (AttemptEnd::Success, Duration::from_millis(end - arrival));
+            protection.record((sent, source), None, took, (1, || 0), at(end));
+            arrival += interval;
+        }
+        let queue = protection.growing_queue(at(ends[ends.len() - 1])).unwrap();
+        let error = (queue.workers as usize).abs_diff(workers);
+        assert!(error <= workers / 4, "{} instead of {workers}", queue.workers);
     }
-    let workers = protection
-        .growing_queue(at(ends[ends.len() - 1]))
-        .unwrap()
-        .workers;
-    assert!((12..=17).contains(&workers), "{workers}");
 }
 
 #[test]
 fn writes_are_held_only_if_the_load_has_risen_and_responses_got_slower() {
     for (last_took, interval, is_held) in [(300, 50, false), (2500, 100, false), (2500, 50, true)] {
         let protection = Protection::default();
-        let read = Source::new(Page::of("POST", "/", None), 1);
+        let write = Source::new(Page::of("POST", "/", None), 1).with_effect(true);
         let end = |sent: Sent, end, took| {
             let now = at(millis_of(sent) + took);
-            protection.record((sent, read), None, (end, now.since(sent.at())), (1, || 0), now);
+            protection.record((sent, write), None, (end, now.since(sent.at())), (1, || 0), now);
         };
         for number in 0..50 {
             let took = if number == 49 { last_took } else { 300 };
@@ -142,7 +146,6 @@ fn writes_are_held_only_if_the_load_has_risen_and_responses_got_slower() {
                 end(sent, AttemptEnd::ClientLeft, 3000);
             }
         }
-        assert!(protection.covers(read, at(12_000)));
-        assert_eq!(protection.covers(read.with_effect(true), at(12_000)), is_held);
+        assert_eq!(protection.covers(write, at(12_000)), is_held);
     }
 }
