@@ -119,7 +119,7 @@ pub(super) struct Episode {
     patience: Patience,
     /// Requests per second that clients sent when it began.
     offered: f32,
-    /// True if the writes among them would occupy most of the service. Otherwise it is enough to hold back the reads.
+    /// True if writes make up most of them, or would occupy most of the service. Otherwise it is enough to hold back the reads.
     has_many_writes: bool,
     workers: u32,
     /// Least limit, which is the number of endpoints.
@@ -137,14 +137,14 @@ pub(super) struct Episode {
 
 impl Episode {
     pub(super) fn new(service: Service, evidence: &Evidence, offered: f32, now: Moment) -> Self {
-        let patience = evidence.patience();
+        let (patience, writes) = (evidence.patience(), evidence.share_of_writes());
         let draining = Draining::new(service, patience.mean, offered, now);
         Self {
             since: now,
             stage: Stage::Draining(draining),
             patience,
             offered,
-            has_many_writes: offered * evidence.share_of_writes() > draining.throughput / 2.0,
+            has_many_writes: writes > 0.5 || offered * writes > draining.throughput / 2.0,
             workers: service.normal.workers(),
             floor: 1,
             slots: BTreeSet::new(),
