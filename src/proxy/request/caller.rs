@@ -26,6 +26,14 @@ pub(crate) struct Caller<'a> {
     pub(crate) headers: &'a Headers,
 }
 
+impl RequestCx {
+    /// Describes the request to the queues and to the overload protection.
+    pub(super) fn source_for(&self, caller: u128) -> Source {
+        // Every gRPC call is a POST, and its server stops working on it when it is cancelled.
+        Source::new(self.page(), caller).with_effect(!self.method.is_safe() && !self.is_grpc)
+    }
+}
+
 impl Caller<'_> {
     /// Its operation and its caller: the tenant, or else the identity, or else the address.
     pub(crate) fn source(self, cx: &RequestCx) -> Source {
@@ -38,8 +46,7 @@ impl Caller<'_> {
             (None, Some(identity)) => HASHER.hash_one(identity),
             (None, None) => HASHER.hash_one(cx.client_ip),
         };
-        // Every gRPC call is a POST, and its server stops working on it when it is cancelled.
-        Source::new(cx.page(), caller.into()).with_effect(!cx.method.is_safe() && !cx.is_grpc)
+        cx.source_for(caller.into())
     }
 
     /// Tells a queue in which the request has to wait what it is called.
