@@ -90,6 +90,7 @@ pub struct MemberView {
     /// Role of the member, by its own report if there is one.
     pub role: Role,
     /// True for a member that claims to lead but does not: its data may be outdated, so it only serves eventual reads.
+    /// In a conflict it also serves the sessions whose position it has.
     pub stale_claimant: bool,
     /// True for a member of another cluster, which serves nothing.
     pub foreign: bool,

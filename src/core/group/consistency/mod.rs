@@ -265,7 +265,7 @@ impl ConsistencyLevel {
         }
     }
 
-    /// True if the level can be kept while the leader is in doubt.
+    /// True if doubt about the leader makes no difference to the level.
     const fn survives_doubt(self) -> bool {
         match self {
             Self::Eventual | Self::Monotonic => true,
@@ -357,6 +357,7 @@ impl Placing<'_> {
         }
         if !self.policy.level.survives_doubt() {
             match self.phase {
+                GroupPhase::Conflict if self.policy.level.is_session() => return self.session_in_conflict(),
                 GroupPhase::Conflict | GroupPhase::Fenced => return self.in_doubt(),
                 GroupPhase::Steady
                 | GroupPhase::NoLeader
@@ -389,6 +390,45 @@ impl Placing<'_> {
             CapPreference::Cp => ReadDecision::Refuse(self.phase.reason()),
             CapPreference::Ap => self.degraded_to_incumbent(),
         }
+    }
+
+    /// Decides about a session's read in a conflict. A member that has the session's position keeps the promise, whichever
+    /// claimant turns out to be the leader.
+    fn session_in_conflict(&self) -> ReadDecision {
+        let usable = self.usable.iter().filter(|member| !self.is_ambiguous(*member));
+        let among = Placing {
+            usable: usable.collect(),
+            ..*self
+        };
+        if let Need::Position(lineage, position) = self.read.need {
+            let has_it =
+                |member: &Member| self.view.satisfies(*member, lineage, position) == Coverage::Covered;
+            let covered = || among.usable.iter().filter(has_it);
+            // A read moves the session to its member's history, and one side of the conflict will be discarded.
+            let on_its_history = covered().filter(|member| !self.parts_from(*member, lineage));
+            let candidates = self.prefer(on_its_history.collect());
+            if let Some(candidates) = candidates.or_else(|| self.prefer(covered().collect())) {
+                return ReadDecision::Serve(candidates);
+            }
+        }
+        match (among.by_position(), self.policy.choice) {
+            (decision @ (ReadDecision::Serve(_) | ReadDecision::Verify(_)), _)
+            | (decision @ (ReadDecision::Wait(_) | ReadDecision::Degraded(_)), CapPreference::Cp) => decision,
+            _ => self.in_doubt(),
+        }
+    }
+
+    /// True if a member's position proves nothing, because two claimants may give its numbers to different writes. The
+    /// last leader is exempt, since the positions of sessions were counted there.
+    fn is_ambiguous(&self, member: Member) -> bool {
+        let history = |member| Some(self.view.member(member)?.position.as_ref()?.0);
+        let is_incumbent = |member| self.view.incumbent.is_some_and(|leader| leader.member == member);
+        let writers = self.view.all().filter(|(other, known)| {
+            let claims = known.role == Role::Leader || known.stale_claimant || is_incumbent(*other);
+            let may_share = (history(member).zip(history(*other))).is_none_or(|(own, its)| own == its);
+            claims && !known.foreign && may_share
+        });
+        !is_incumbent(member) && writers.count() > 1
     }
 
     fn eventual(&self) -> ReadDecision {

@@ -242,7 +242,7 @@ fn no_leader_ap_holds_writes_too() {
 // Phase conflict.
 
 #[test]
-fn conflict_cp_refuses_what_is_above_monotonic() {
+fn conflict_cp_refuses_what_needs_a_leader() {
     let view = view(GroupPhase::Conflict);
     let refused = ReadDecision::Refuse(Reason::LeaderConflict);
     assert_eq!(
@@ -252,7 +252,7 @@ fn conflict_cp_refuses_what_is_above_monotonic() {
     for level in NEEDS_LEADER {
         assert_eq!(place(&view, &policy(level, CapPreference::Cp), None), refused);
     }
-    assert_eq!(session(&view, CapPreference::Cp, 1), refused);
+    assert_eq!(session(&view, CapPreference::Cp, 101), refused);
     assert_eq!(bounded(&view, CapPreference::Cp, 60), refused);
     let monotonic = place(
         &view,
@@ -260,6 +260,58 @@ fn conflict_cp_refuses_what_is_above_monotonic() {
         Some(90),
     );
     assert_eq!(monotonic, ReadDecision::Serve(set(&[A, B])));
+}
+
+/// C claims to lead too, and has gone on to 120 in this history.
+fn with_rival(history: &str) -> LeaderKnowledge {
+    let mut view = view(GroupPhase::Conflict);
+    view.members[2] = MemberView {
+        role: Role::Leader,
+        stale_claimant: true,
+        position: Some((line(history), Position::U64(120))),
+        ..MemberView::default()
+    };
+    (view.forks).record(Fork::exact(line("1"), line(history), Position::U64(80)));
+    view
+}
+
+#[test]
+fn in_a_conflict_a_session_reads_from_members_that_have_its_position() {
+    let mut view = with_rival("2");
+    for choice in [CapPreference::Cp, CapPreference::Ap] {
+        assert_eq!(session(&view, choice, 70), ReadDecision::Serve(set(&[A, B])));
+        assert_eq!(session(&view, choice, 95), ReadDecision::Serve(set(&[A])));
+    }
+    let policy = ReadPolicy {
+        wait: Duration::from_secs(1),
+        ..policy(ConsistencyLevel::ReadYourWrites, CapPreference::Cp)
+    };
+    let fresh = |position, tried| place_with(&view, &policy, Some(position), tried, Duration::ZERO);
+    assert_eq!(fresh(70, &[A, B]), ReadDecision::Serve(set(&[C])));
+    assert_eq!(fresh(110, &[]), ReadDecision::Wait(now().plus(policy.wait)));
+    assert_eq!(
+        session(&view, CapPreference::Cp, 110),
+        ReadDecision::Refuse(Reason::LeaderConflict)
+    );
+    // A proxy that has started during the conflict trusts neither claim.
+    (view.incumbent, view.members[0].stale_claimant) = (None, true);
+    assert_eq!(
+        session(&view, CapPreference::Cp, 95),
+        ReadDecision::Serve(set(&[A]))
+    );
+}
+
+#[test]
+fn numbers_that_two_claimants_use_prove_something_only_at_the_last_leader() {
+    let mut view = with_rival("1");
+    let refused = ReadDecision::Refuse(Reason::LeaderConflict);
+    assert_eq!(
+        session(&view, CapPreference::Cp, 85),
+        ReadDecision::Serve(set(&[A]))
+    );
+    assert_eq!(session(&view, CapPreference::Cp, 110), refused);
+    view.incumbent = None;
+    assert_eq!(session(&view, CapPreference::Cp, 85), refused);
 }
 
 #[test]
@@ -830,7 +882,9 @@ proptest! {
                 for member in candidates.iter() {
                     prop_assert!(usable(member));
                     let known = &view.members[member.index()];
-                    if level != ConsistencyLevel::Eventual {
+                    // In a conflict no claim is trusted, and the position alone is the proof.
+                    let is_proven = phase == GroupPhase::Conflict && level == ConsistencyLevel::ReadYourWrites && needed.is_some();
+                    if level != ConsistencyLevel::Eventual && !is_proven {
                         prop_assert!(!known.stale_claimant);
                     }
                     match level {
