@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use crate::sessions::{BY_HEADER, Member, Setup, in_front_of, three};
 use crate::status::problem;
 use crate::support::client::{Answer, Client, ask, get, request};
-use crate::support::eventually_async;
 use crate::support::proxy::{Proxy, proxy};
 use crate::support::upstream::Upstream;
+use crate::support::{eventually_async, soon};
 
 const PLAIN: Setup = Setup {
     consistency: "read_your_writes",
@@ -161,5 +161,60 @@ async fn with_two_leaders_such_a_read_is_labelled_and_nobody_writes() {
     assert!(
         answer.status == 200 && label.starts_with("degraded"),
         "{answer:?}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn with_two_leaders_a_session_reads_its_write_without_a_label() {
+    let members = three(false);
+    let proxy = in_front_of(&members, &PLAIN).await;
+    let written = ask(proxy.web(), "POST", "/", "", b"").await;
+    let jar = cookie(written.fields.get("set-cookie").unwrap());
+    // The rival and its replica count other writes with the same numbers.
+    members[1].leads(1);
+    eventually_async("the conflict", || async {
+        proxy.admin_get("/api/v1/leaders/app").await.json()["phase"] == "conflict"
+    })
+    .await;
+    members[1].reaches(7);
+    members[2].reaches(7);
+    for _ in 0..10 {
+        let read = ask(proxy.web(), "GET", "/", &jar, b"").await;
+        assert_eq!((read.status, read.text()), (200, written.text()));
+        assert_eq!(read.fields.get("x-bellwether-consistency"), None);
+    }
+}
+
+/// A proxy that waits an hour for a leader, and has only just started.
+async fn patient(members: &[String]) -> Proxy {
+    proxy(&format!(
+        "listeners: {{ web: '127.0.0.1:0' }}\nroutes: [{{ cluster: app, timeout: 1h, consistency: read_your_writes }}]\n\
+         clusters: {{ app: {{ endpoints: {members:?}, leader: {{ hold: 1h, timeout: 2s, http: {{ path: /status, \
+         leader_when: {{ json: /leads, equals: true }}, epoch: /term, position: /position }} }} }} }}\n"
+    ))
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_that_starts_without_a_leader_serves_such_a_read_from_the_most_advanced_replica() {
+    let members = three(false);
+    members[0].upstream.stopped().await;
+    members[2].reaches(5);
+    let proxy = patient(&members.each_ref().map(Member::address)).await;
+    let read = soon("the read does not wait for a promotion", get(proxy.web(), "/")).await;
+    let label = read.fields.get("x-bellwether-consistency").unwrap_or_default();
+    assert!(read.text() == "5" && label.starts_with("degraded"), "{read:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_that_starts_beside_a_dead_replica_keeps_the_level_of_its_first_read() {
+    let members = three(false);
+    members[1].upstream.stopped().await;
+    members[0].reaches(5);
+    let proxy = patient(&members.each_ref().map(Member::address)).await;
+    let read = get(proxy.web(), "/").await;
+    assert_eq!(
+        (&*read.text(), read.fields.get("x-bellwether-consistency")),
+        ("5", None)
     );
 }

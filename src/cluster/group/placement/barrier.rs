@@ -42,6 +42,7 @@ enum LastPosition {
     /// The former leader is gone, and was last seen here. That includes the writes through this proxy, but another proxy may
     /// have made a later one.
     LastSeen(Lineage, Position),
+    /// This proxy has seen no leader's position, for example because it started during the outage.
     Unknown,
 }
 
@@ -87,11 +88,15 @@ impl Placement {
                 LastPosition::LastSeen(lineage, position) if self.can_serve(cluster, *lineage, position) => {
                     return Barrier::NoLeader;
                 }
+                LastPosition::Unknown if self.finds_only_replicas(cluster, now) => return Barrier::NoLeader,
                 _ => {}
             }
-            let until = self.patience_ends(&view, now);
+            let mut until = self.patience_ends(&view, now);
             if self.routing.policy.choice == CapPreference::Ap || now >= until {
                 return Barrier::NoLeader;
+            }
+            if now < self.first_probes_end(&view) {
+                until = until.min(self.first_probes_end(&view));
             }
             self.wait_for_news(news, until).await;
         }
@@ -141,7 +146,9 @@ impl Placement {
             .filter(|(member, known)| !known.foreign && !is_dead_replica(*member))
             .map(|(member, _)| member)
             .collect();
-        if members.iter().any(|member| snapshot.is_unresponsive(member, now)) {
+        let is_lost =
+            |member| snapshot.is_unresponsive(member, now) || self.is_absent(&snapshot, member, now);
+        if members.iter().any(is_lost) {
             return None;
         }
         let (since, timeout) = (self.routing.since, self.leadership.sources.timeout);
@@ -157,6 +164,37 @@ impl Placement {
                 .all(|other| forks.satisfies((*lineage, position), (other.0, &other.1)) == Coverage::Covered)
         };
         positions.iter().find(covers_all).cloned()
+    }
+
+    /// Time by which every member that responds has done so since the leader has been missing.
+    fn first_probes_end(&self, view: &LeaderKnowledge) -> Moment {
+        view.since.plus(self.leadership.sources.timeout)
+    }
+
+    /// True if a member has never reported a position, although it has had the time to.
+    fn is_absent(&self, snapshot: &GroupSnapshot, member: Member, now: Moment) -> bool {
+        let has_failed = matches!(
+            snapshot.condition(member),
+            MemberCondition::Fails | MemberCondition::Stopping
+        );
+        (snapshot.view.member(member)).is_some_and(|known| known.position.is_none())
+            && (has_failed || now >= self.first_probes_end(&snapshot.view))
+    }
+
+    /// True if a replica can serve, and no member is about to be confirmed as the leader. A proxy that has merely not found
+    /// the leader yet must not lower the level of its first reads.
+    fn finds_only_replicas(&self, cluster: &Cluster, now: Moment) -> bool {
+        let snapshot = self.leadership.group.snapshot();
+        let trusted = snapshot.view.trusted();
+        let present = || {
+            (snapshot.view.all())
+                .filter(|(member, _)| trusted.contains(*member) && !self.is_absent(&snapshot, *member, now))
+        };
+        present().all(|(_, known)| known.position.is_some() && known.role != Role::Leader)
+            && present().any(|(member, known)| {
+                known.role != Role::Reserved
+                    && snapshot.status(cluster, member, now) == MemberStatus::InService
+            })
     }
 
     /// True if a member that takes reads has reached this position.
