@@ -1,6 +1,8 @@
 # The same crontab on two machines, and each job runs on one of them. Each machine has this proxy, and asks it first:
 #
 #   * * * * *  curl -sf -o /dev/null http://127.0.0.1:9900/v1/leads/reports && send-reports
+#
+# The other machine takes over when the leading machine or its proxy goes down.
 listeners:
   reports: "127.0.0.1:8080"
 

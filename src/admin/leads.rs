@@ -76,6 +76,10 @@ pub(super) async fn leads(
             None => caller(cluster, peer)?,
         };
         let now = context.clock.now();
+        // An operator's query about another machine does not show which proxy that machine depends on.
+        if is_endpoint(peer, asks) {
+            leadership.group.election.queries().note(asks.state.id, now);
+        }
         let promised = leadership.group.election.promised(now);
         // As for requests: an epoch is used only once a restart would remember it, and not while the group is fenced.
         let is_usable = |epoch| {

@@ -151,14 +151,18 @@ impl ElectionTask {
         }
         let mut electorate = self.electorate(election.lease().map(|lease| &lease.holder));
         self.tell(election, &electorate, asked_at).await;
-        let (place, lease) = loop {
-            let (place, lease) = match election.next(&electorate.candidates, self.control_cx.now()) {
+        let ids: Vec<u64> = electorate.endpoints.iter().map(|endpoint| endpoint.id).collect();
+        let state = &self.report.group.election;
+        let (place, lease, is_takeover) = loop {
+            let standbys = state.queries().narrow(election, &electorate.candidates, &ids);
+            let candidates = standbys.as_ref().unwrap_or(&electorate.candidates);
+            let (place, lease) = match election.next(candidates, self.control_cx.now()) {
                 ElectionAction::Wait => return Ok(()),
                 ElectionAction::Renew(place) => (place, election.lease().cloned()),
                 ElectionAction::Acquire(place) => (place, None),
             };
             if self.lives(&electorate, place).await {
-                break (place, lease);
+                break (place, lease, standbys.is_some());
             }
             // The regular health checks may take much longer than a lease to rule this candidate out.
             electorate.candidates[place].is_fit = false;
@@ -176,7 +180,11 @@ impl ElectionTask {
             Some(_) => self.count(ElectionResult::Renewed),
             None => {
                 self.count(ElectionResult::Won);
-                self.event(name, "elected", format!("epoch {}", granted.epoch.number()));
+                let why = match is_takeover {
+                    true => "; it queries this proxy for its role, and no other proxy renewed the last lease",
+                    false => "",
+                };
+                self.event(name, "elected", format!("epoch {}{why}", granted.epoch.number()));
             }
         }
         election.granted(granted, sent_at, self.control_cx.now());

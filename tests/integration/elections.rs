@@ -400,6 +400,42 @@ async fn an_operator_moves_the_leader_through_any_proxy() {
     }
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_machine_keeps_the_lease_for_as_long_as_the_proxy_that_it_queries_runs() {
+    let (etcd, redis, api) = (Etcd::alone().await, Redis::start().await, Api::without_watches());
+    let in_registry = async |registry: String| {
+        let services = services();
+        let own = in_front_of(&services, &registry).await;
+        let other = in_front_of(&services, &registry).await;
+        eventually_async("the first machine leads", || async {
+            asks(&own, &services[0]).await.status == 200
+        })
+        .await;
+        let epoch = asks(&own, &services[0]).await.json()["epoch"].clone();
+        // The second machine has no proxy, and the leader's job does not run for several leases.
+        for _ in 0..3 {
+            assert_eq!(asks(&other, &services[2]).await.status, 409);
+            sleep(Duration::from_millis(2500)).await;
+        }
+        let asked = Instant::now();
+        let last = asks(&own, &services[0]).await.json();
+        assert_eq!(last["epoch"], epoch, "{registry}: {last}");
+
+        own.signal(Signal::KILL);
+        eventually_async("the third machine leads before its next query", || async {
+            group(&other).await["leader"]["endpoint"] == *services[2].address()
+        })
+        .await;
+        assert!(asked.elapsed() >= Duration::from_millis(last["for_ms"].as_u64().expect("a time")));
+        assert_eq!(asks(&other, &services[2]).await.status, 200);
+    };
+    tokio::join!(
+        in_registry(in_etcd(&etcd)),
+        in_registry(in_redis(&redis, "jobs")),
+        in_registry(in_kubernetes(&api))
+    );
+}
+
 /// Output of `bellwether leader`.
 fn bellwether(proxy: &Proxy, arguments: &[&str]) -> String {
     let output = Command::new(env!("CARGO_BIN_EXE_bellwether"))

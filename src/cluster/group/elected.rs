@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bellwether_core::Moment;
-use bellwether_core::group::election::LeasePromise;
-use parking_lot::Mutex;
+use bellwether_core::group::election::{LeasePromise, RoleQueries};
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 
 use crate::probe::settings::CheckSettings;
@@ -32,6 +32,7 @@ pub struct ElectionState {
     is_moving: AtomicBool,
     orders: Mutex<Vec<HandOverOrder>>,
     ordered: Notify,
+    queries: Mutex<RoleQueries>,
 }
 
 /// Endpoint that may act as the leader for a time.
@@ -56,6 +57,12 @@ impl ElectionState {
     /// Stores the present promise.
     pub fn promise(&self, promised: Option<PromisedEndpoint>) {
         *self.promise.lock() = promised;
+    }
+
+    /// Endpoints that have queried this proxy for their role.
+    #[doc(hidden)]
+    pub fn queries(&self) -> MutexGuard<'_, RoleQueries> {
+        self.queries.lock()
     }
 
     /// Reason why nobody can be elected, if there is one.

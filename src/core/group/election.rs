@@ -4,7 +4,7 @@
 //! the registry regularly, tells [`Election`] the answer, and performs the [`ElectionAction`] that follows.
 //!
 //! - **L1** The lease belongs to an endpoint and not to a proxy: any proxy renews it, right after the endpoint has shown that
-//!   it lives, unless it was renewed a moment ago. A proxy that dies changes nothing.
+//!   it lives, unless it was renewed a moment ago. A proxy that dies changes nothing, except by L6.
 //! - **L2** A candidate is in service. All proxies prefer the same one: priority, then order in the list. Where candidates have to end a
 //!   lease themselves, as in Kubernetes, they first wait for its whole duration after the last renewal that they saw.
 //! - **L3** A lease is never given back, because the application was promised its time: it runs out.
@@ -12,10 +12,13 @@
 //!   it. So it has stopped before another one can begin, if clocks run at rates that differ by less than a fifth.
 //! - **L5** The epoch is written in the registry, and exceeds all that the writer knows, also those of other registries. A lease
 //!   with an epoch that is over shows that the registry has lost data. It counts for nothing until its epoch has been raised.
+//! - **L6** An endpoint that queries its role cannot act without the proxy that it queries. So a proxy that a standby keeps
+//!   querying, and the holder never has, leaves the renewal to the other proxies. If none of them renews, it elects that standby.
 //!
 //! Invariant: two endpoints are never promised the same moment, whatever is late, lost or stopped. `src/core/tests/elections` shows
 //! that, and that leaving out a rule breaks it.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -308,6 +311,57 @@ impl Election {
     }
 }
 
+/// Endpoints that have queried this proxy for their role, by their IDs. See L6.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct RoleQueries {
+    /// The first and the last query of each endpoint in the present epoch, if there was one.
+    endpoints: BTreeMap<u64, Option<(Moment, Moment)>>,
+    epoch: Option<Epoch>,
+}
+
+impl RoleQueries {
+    /// Records a query.
+    pub fn note(&mut self, id: u64, now: Moment) {
+        let queries = self.endpoints.entry(id).or_default();
+        *queries = Some((queries.map_or(now, |(first, _)| first), now));
+    }
+
+    /// The candidates for [`Election::next`], of which only the waiting standbys are fit; `None` if L6 does not apply. `ids`
+    /// has the ID of each candidate.
+    ///
+    /// A standby counts as waiting after two queries that are a lease apart. A holder that runs the same job would have sent a
+    /// query in between, however rare the job is. The evidence does not expire, for the same reason.
+    pub fn narrow(
+        &mut self,
+        election: &Election,
+        candidates: &[ElectionCandidate],
+        ids: &[u64],
+    ) -> Option<Vec<ElectionCandidate>> {
+        self.endpoints.retain(|id, _| ids.contains(id));
+        let lease = &election.last.as_ref()?.lease;
+        if self.epoch.replace(lease.epoch) != Some(lease.epoch) {
+            self.endpoints.values_mut().for_each(|queries| *queries = None);
+        }
+        let all = || candidates.iter().zip(ids);
+        let (holder, id) = all().find(|(candidate, _)| candidate.name == lease.holder)?;
+        // A holder that fails or hands over gets the usual successor.
+        if self.endpoints.contains_key(id) || !holder.is_fit || lease.is_moving {
+            return None;
+        }
+        let waits = |id| {
+            let queries = self.endpoints.get(id).copied().flatten();
+            queries.is_some_and(|(first, last)| last.since(first) >= lease.lasts)
+        };
+        let narrowed = all().map(|(candidate, id)| ElectionCandidate {
+            is_fit: candidate.is_fit && waits(id),
+            ..candidate.clone()
+        });
+        let narrowed: Vec<_> = narrowed.collect();
+        narrowed.iter().any(|standby| standby.is_fit).then_some(narrowed)
+    }
+}
+
 /// Share of a lease below which it is renewed.
 const RENEWED: f64 = 0.75;
 /// Number of questions per duration of a lease.
@@ -393,6 +447,61 @@ mod tests {
         );
         election.hear(Some(left("a stranger", 3500)), at(2000), at(2001));
         assert_eq!(election.next(&candidates(ALL), at(2001)), ElectionAction::Wait);
+    }
+
+    const IDS: [u64; 3] = [10, 11, 12];
+    const DAY: u64 = 86_400_000;
+
+    /// A proxy that finds the lease of `b` due for renewal, after these queries.
+    fn queried(queries: &[(u64, u64)]) -> (Election, RoleQueries) {
+        let (mut election, mut known) = (Election::default(), RoleQueries::default());
+        election.hear(Some(left("b", 3000)), at(0), at(0));
+        assert_eq!(known.narrow(&election, &candidates(ALL), &IDS), None);
+        for (id, time) in queries {
+            known.note(*id, at(*time));
+        }
+        election.hear(Some(left("b", 3000)), at(9 * DAY), at(9 * DAY));
+        (election, known)
+    }
+
+    #[test]
+    fn a_standby_that_keeps_querying_succeeds_a_holder_that_no_other_proxy_renews() {
+        let (mut election, mut known) = queried(&[(10, 0), (10, DAY)]);
+        let mut next = |election: &Election, now| {
+            let narrowed = known.narrow(election, &candidates(ALL), &IDS).unwrap();
+            election.next(&narrowed, at(9 * DAY + now))
+        };
+        assert_eq!(next(&election, 0), ElectionAction::Wait);
+        election.hear(None, at(9 * DAY + 1000), at(9 * DAY + 1000));
+        assert_eq!(next(&election, 2999), ElectionAction::Wait, "it was promised");
+        assert_eq!(next(&election, 3000), ElectionAction::Acquire(0));
+    }
+
+    #[test]
+    fn a_holder_is_renewed_unless_only_a_fit_standby_keeps_querying() {
+        for (queries, fit) in [
+            (&[][..], ALL),
+            (&[(10, 0)], ALL),
+            (&[(10, 0), (10, 4999), (12, DAY)], ALL),
+            (&[(11, 0), (10, 1), (10, 8 * DAY)], ALL),
+            (&[(10, 0), (10, DAY)], [false, true, true]),
+        ] {
+            let (election, mut known) = queried(queries);
+            assert_eq!(known.narrow(&election, &candidates(fit), &IDS), None);
+        }
+    }
+
+    #[test]
+    fn queries_do_not_choose_the_successor_of_a_failed_holder_nor_count_against_it() {
+        let (mut election, mut known) = queried(&[(10, 0), (10, DAY)]);
+        let failed = candidates([true, false, true]);
+        assert_eq!(known.narrow(&election, &failed, &IDS), None);
+        let successor = ElectedLease {
+            epoch: Epoch::new(EpochKind::EtcdKey, 8),
+            ..left("c", 5000)
+        };
+        election.granted(successor, at(10 * DAY), at(10 * DAY));
+        assert_eq!(known.narrow(&election, &candidates(ALL), &IDS), None);
     }
 
     #[test]
