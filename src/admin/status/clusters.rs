@@ -10,7 +10,7 @@ use bellwether_core::group::{
     GroupPhase, LeaderRouting, MemberStatus, Need, Operation, ReadPolicy, RouteTo, RoutingInput,
 };
 use bellwether_core::status::{
-    ClusterFacts, EndpointFacts, Finding, Hang, LeaderFacts, PRESENT, endpoints_disagree,
+    ClusterFacts, EndpointFacts, Finding, Hang, LeaderFacts, PRESENT, endpoints_disagree, suspect_lost_data,
 };
 
 use super::board::{BoardState, EndpointTrouble};
@@ -136,6 +136,22 @@ pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) ->
 pub(super) fn disagreements(agenda: &Agenda, now: Moment) -> impl Iterator<Item = Finding> {
     let clusters = agenda.clusters();
     clusters.filter_map(move |cluster| Some(endpoints_disagree(&cluster.name, &cluster.disagreement(now)?)))
+}
+
+/// Points out the stores that may have lost their data, in the findings about clusters whose writes are copied.
+pub(super) fn advise_on_stores(findings: &mut [Finding], agenda: &Agenda, now: Moment) {
+    let snapshot = agenda.snapshot();
+    let clusters = snapshot.copy_queues();
+    for cluster in clusters.filter_map(|(replicated, _)| snapshot.cluster(replicated.id)) {
+        let out = cluster.endpoints.iter().filter(|endpoint| !endpoint.is_usable());
+        let ejected = out.filter_map(|endpoint| Some((&*endpoint.label, endpoint.rejections()?)));
+        suspect_lost_data(
+            findings,
+            &cluster.name,
+            cluster.disagreement(now).as_ref(),
+            &ejected.collect::<Vec<_>>(),
+        );
+    }
 }
 
 /// True while readiness waits for a first answer about the cluster, and that is not late yet.

@@ -2,7 +2,7 @@
 
 use super::finding::{Finding, Impact};
 use super::words::{listed, shell_word};
-use crate::outlier::{Disagreement, Rejection};
+use crate::outlier::{Disagreement, Rejection, RejectionEvidence};
 
 /// Reports a disagreement among the endpoints of a cluster.
 #[doc(hidden)]
@@ -40,4 +40,42 @@ pub fn endpoints_disagree(cluster: &str, disagreement: &Disagreement) -> Finding
         .command(&["status", cluster]);
     finding.cluster = Some(cluster.to_owned());
     finding
+}
+
+/// Corrects the advice for a cluster whose writes are copied, if some of its stores cannot find what others have. They may have
+/// lost their data, but an expired entry or another proxy's late write looks the same, so the operator has to decide.
+#[doc(hidden)]
+pub fn suspect_lost_data(
+    findings: &mut [Finding],
+    cluster: &str,
+    disagreement: Option<&Disagreement>,
+    ejected: &[(&str, RejectionEvidence)],
+) {
+    let is_not_found = |rejection| rejection == Rejection::Status(404);
+    let in_rotation = disagreement
+        .filter(|disagreement| is_not_found(disagreement.rejection))
+        .map_or_else(Vec::new, |disagreement| disagreement.rejecting.endpoints.clone());
+    let ejected: Vec<String> = ejected
+        .iter()
+        .filter(|(_, evidence)| is_not_found(evidence.latest()))
+        .map(|(address, _)| (*address).to_owned())
+        .collect();
+    for finding in findings {
+        let stores = match finding.cause {
+            "endpoints_disagree" => &in_rotation,
+            "endpoints_out" | "test_overdue" => &ejected,
+            _ => continue,
+        };
+        if stores.is_empty() || finding.cluster.as_deref() != Some(cluster) {
+            continue;
+        }
+        let advice = format!(
+            "Check whether {} came back without its data, which the proxy cannot detect or restore. If so, remove it from \
+             `endpoints` and reload, then add it again and reload. It then gets writes but no reads, until you have copied the \
+             data and run `bellwether copies {} accept ADDRESS`.",
+            listed(stores.iter().cloned(), ", "),
+            shell_word(cluster)
+        );
+        *finding = finding.clone().you(advice).command(&["copies", cluster]);
+    }
 }

@@ -45,7 +45,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use access_file::{AccessFallback, AccessFileProblem};
 pub use acme::DueCertificate;
 #[doc(hidden)]
-pub use disagreement::endpoints_disagree;
+pub use disagreement::{endpoints_disagree, suspect_lost_data};
 pub use drill::{drill_finding, mark_drilled};
 pub use dropped::{Dropped, Tally};
 pub use facts::{

@@ -1,9 +1,12 @@
 //! Endpoints that may differ from the others, and changes of the endpoints of copies.
 
+use std::time::Duration;
+
 use rustix::process::Signal;
 
 use super::stores::Mode::{Dead, Hangs, Responds, Up};
 use super::stores::*;
+use crate::status::problem;
 use crate::support::client::{ask, get};
 use crate::support::proxy::{Proxy, Start, proxy, with};
 use crate::support::{eventually, eventually_async};
@@ -294,4 +297,48 @@ async fn a_slow_write_that_needs_an_added_endpoint_is_acknowledged() {
     let route = "    ack: { copies: all, within: 1s }\n";
     let config = crate::support::proxy::with(route, &replicate, &[old.address(), new.address()]);
     assert_eq!(post(&proxy(&config).await, "a").await.status, 200);
+}
+
+#[tokio::test]
+async fn status_names_a_store_that_came_back_empty_and_its_advice_ends_the_reads_there() {
+    let (stores, folder) = (Stores::new(), tempfile::tempdir().unwrap());
+    let config = stores.config("ack: all", &in_folder(folder.path()));
+    let proxy = proxy(&config).await;
+    post(&proxy, "a").await;
+    for index in 0..3 {
+        (stores.at(index).values).insert("/key".into(), ("1".into(), b"value".into()));
+    }
+    let read = async || {
+        get(proxy.web(), "/key").await;
+        tokio::time::sleep(Duration::from_millis(15)).await;
+    };
+    for _ in 0..90 {
+        read().await;
+    }
+    stores.at(2).values.clear();
+    let empty = stores.addresses()[2];
+    // Without writes it serves nothing at all, so it is ejected after a few seconds.
+    for cause in ["endpoints_disagree", "endpoints_out"] {
+        let traffic = async {
+            loop {
+                read().await;
+            }
+        };
+        let found = tokio::select! {
+            found = problem(&proxy, cause) => found.to_string(),
+            () = traffic => unreachable!(),
+        };
+        assert!(
+            found.contains(&format!("whether {empty} came back without its data")),
+            "{found}"
+        );
+    }
+    causes_become(&proxy, &stores, ["", "", ""]).await;
+
+    proxy.reload(&config.replace(&format!(", {empty}"), "")).await;
+    proxy.reload(&config).await;
+    causes_become(&proxy, &stores, ["", "", "added"]).await;
+    post(&proxy, "b").await;
+    stores.all_have(&["a", "b"]).await;
+    assert_eq!(readers(&proxy).await, "01");
 }

@@ -112,6 +112,10 @@ pub struct RejectionEvidence {
 }
 
 impl RejectionEvidence {
+    pub(crate) const fn latest(&self) -> Rejection {
+        self.latest
+    }
+
     /// True if the endpoint has served none of these requests, so that one success shows its recovery. That is always the case.
     #[must_use]
     pub const fn is_total(&self) -> bool {
