@@ -19,6 +19,9 @@ pub struct OverloadOptions {
     pub max_queue: u32,
     /// An explicit `queue_timeout`.
     pub queue_timeout: Option<Duration>,
+    /// True if writes are held back too, which takes an explicit `overload_protection: true`.
+    #[doc(hidden)]
+    pub holds_writes: bool,
 }
 
 impl OverloadOptions {
@@ -27,6 +30,7 @@ impl OverloadOptions {
         Self {
             max_queue,
             queue_timeout,
+            holds_writes: false,
         }
     }
 }

@@ -154,7 +154,7 @@ fn options(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) 
 pub(super) fn overload(cluster: &written::Cluster, is_on_by_default: bool) -> Option<OverloadOptions> {
     let explicit = cluster.later().overload_protection.as_ref();
     let (queue, timeout) = (&cluster.limits.max_queue, &cluster.limits.queue_timeout);
-    let options = OverloadOptions::new(
+    let mut options = OverloadOptions::new(
         if queue.is_written() {
             queue.value
         } else {
@@ -162,6 +162,7 @@ pub(super) fn overload(cluster: &written::Cluster, is_on_by_default: bool) -> Op
         },
         timeout.is_written().then_some(timeout.value),
     );
+    options.holds_writes = explicit.is_some();
     explicit
         .map_or(is_on_by_default, |explicit| explicit.value)
         .then_some(options)

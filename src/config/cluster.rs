@@ -112,7 +112,7 @@ object! {
         replicate: Sp<Option<Arc<Replicate>>> = "off";
     }
     later LaterCluster in resolvers {
-        /// When all clients of an operation give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time.
+        /// When all clients of an operation give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time. HTTP writes are included only if you set this to `true` explicitly.
         overload_protection: Option<Sp<bool>> = none as "true, unless the cluster has a `max_in_flight`, a `max_in_flight_per_endpoint` or an enforced `adaptive_concurrency`";
         /// The request attribute that names the caller, such as `header:x-tenant`, so that [queues](overload.md#share-the-service-between-callers) can give each caller a fair share. Of a list, the first attribute that the request has counts. Without one, the caller is the client's mesh identity or address.
         tenant: Option<Sp<Many<HashKey>>> = none;

@@ -73,6 +73,9 @@ async fn post(address: SocketAddr, fields: &str, body: String) -> (String, Answe
     (body, answer)
 }
 
+/// Without this, writes are never held.
+const EXPLICIT: &str = "    overload_protection: true\n";
+
 /// Starts a proxy, freezes its server after some ordinary requests, and lets forty clients give up on it.
 async fn after_abandoned_requests(route: &str, cluster: &str) -> (Server, Proxy) {
     let server = Server::start();
@@ -80,7 +83,7 @@ async fn after_abandoned_requests(route: &str, cluster: &str) -> (Server, Proxy)
     for _ in 0..8 {
         assert_eq!(post(proxy.web(), "", "early".to_owned()).await.1.status, 200);
     }
-    // Writes are held only if the responses got slower before they stopped.
+    // The protection engages promptly only if the responses got slower before they stopped.
     server.is_frozen.send_replace(true);
     let slow = tokio::spawn(post(proxy.web(), "", "slow".to_owned()));
     eventually("it is at the server", || server.upstream.requests() == 9).await;
@@ -127,7 +130,7 @@ async fn queue_holds(proxy: &Proxy, least: u32) {
 
 #[tokio::test]
 async fn a_silent_service_is_spared_new_requests_and_serves_them_when_it_returns() {
-    let (server, proxy) = after_abandoned_requests("", "").await;
+    let (server, proxy) = after_abandoned_requests("", EXPLICIT).await;
     let waiting = post_many(&proxy, 30, "x-free: 1\r\n");
     queue_holds(&proxy, 20).await;
     // Another operation has not been failing, so it passes the queue.
@@ -143,6 +146,22 @@ async fn a_silent_service_is_spared_new_requests_and_serves_them_when_it_returns
         let metrics = proxy.metrics().await;
         metrics.has("bellwether_upstream_overloaded")
             && metrics.sum("bellwether_upstream_overloaded", &[]) == 0.0
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn writes_are_not_held_by_default_and_status_names_the_limit() {
+    let (server, proxy) = after_abandoned_requests("", "").await;
+    let _waiting = post_many(&proxy, 30, "");
+    eventually("all requests are at the server", || {
+        server.upstream.requests() == 79
+    })
+    .await;
+    eventually_async("the status names the limit", || async {
+        let overview: Value = proxy.admin_get("/api/v1/overview").await.json();
+        let advice = overview["problems"]["service/app"]["you"].as_str();
+        advice.is_some_and(|advice| advice.contains("max_in_flight_per_endpoint"))
     })
     .await;
 }
@@ -166,9 +185,13 @@ async fn the_key_or_an_explicit_limit_turns_the_protection_off() {
 #[tokio::test]
 async fn a_shed_write_was_never_sent_and_says_so_while_important_ones_are_served() {
     let routes = "    match: { headers: { x-important: '1' } }\n    priority: high\n  - cluster: app\n";
-    let (server, proxy) = after_abandoned_requests(routes, "").await;
+    let (server, proxy) = after_abandoned_requests(routes, EXPLICIT).await;
     // The protection also outlives a reload.
-    let config = with(routes, "    slow_start: 9s\n", &[server.upstream.address()]);
+    let config = with(
+        routes,
+        &format!("{EXPLICIT}    slow_start: 9s\n"),
+        &[server.upstream.address()],
+    );
     proxy.reload(&config).await;
     let important = tokio::spawn({
         let address = proxy.web();
@@ -204,7 +227,8 @@ async fn a_shed_write_was_never_sent_and_says_so_while_important_ones_are_served
 
 #[tokio::test]
 async fn the_queue_is_bounded_in_requests() {
-    let (_server, proxy) = after_abandoned_requests("", "    limits: { max_queue: 5 }\n").await;
+    let (_server, proxy) =
+        after_abandoned_requests("", &format!("{EXPLICIT}    limits: {{ max_queue: 5 }}\n")).await;
     let mut waiting = post_many(&proxy, 30, "");
     for _ in 0..15 {
         let (_, answer) = waiting.join_next().await.unwrap().unwrap();
@@ -219,7 +243,7 @@ async fn the_queue_is_bounded_in_requests() {
 
 #[tokio::test]
 async fn the_queue_is_bounded_in_bytes() {
-    let (_server, proxy) = after_abandoned_requests("", "").await;
+    let (_server, proxy) = after_abandoned_requests("", EXPLICIT).await;
     let mut uploads = JoinSet::new();
     for _ in 0..100 {
         let mut client = Client::connect(proxy.web()).await;
@@ -244,7 +268,7 @@ async fn the_queue_is_bounded_in_bytes() {
 #[tokio::test]
 async fn a_request_that_waits_for_a_silent_service_times_out_as_it_would_there() {
     let route = "    match: { headers: { x-hurry: '1' } }\n    timeout: 300ms\n  - cluster: app\n";
-    let (server, proxy) = after_abandoned_requests(route, "").await;
+    let (server, proxy) = after_abandoned_requests(route, EXPLICIT).await;
     let answers = post_many(&proxy, 10, "x-hurry: 1\r\n").join_all().await;
     let mut unsent = 0;
     for (body, answer) in answers {

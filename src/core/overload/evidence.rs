@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::Sent;
-use super::normal::Normal;
+use super::limit::Service;
 use crate::moment::Moment;
 
 /// Number of requests that have to be wasted in a row.
@@ -15,8 +15,9 @@ const IN_A_ROW: u32 = 13;
 /// Time without a wasted request after which the evidence is forgotten.
 pub(super) const STALE: Duration = Duration::from_secs(10);
 /// Time for which the operations are watched, to see whether more patient clients still get their responses.
-pub(super) const WATCH: Duration = Duration::from_secs(1);
 pub(super) const LEAST_WATCH: Duration = Duration::from_millis(750);
+/// Longest pause before a retry that is waited for if nothing shows a queue.
+const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// An attempt that was given up.
 pub(super) struct Wasted {
@@ -63,10 +64,8 @@ impl Patience {
 #[derive(Debug)]
 pub(super) struct Evidence {
     patience: Patience,
-    /// Their number, less two for each response that a more patient client has got.
-    lead: u32,
-    /// Number of writes among them.
-    writes: u32,
+    /// Their number since a more patient client last got a response.
+    in_a_row: u32,
     first: Moment,
     last: Moment,
 }
@@ -75,46 +74,45 @@ impl Evidence {
     pub(super) fn new(now: Moment) -> Self {
         Self {
             patience: Patience::default(),
-            lead: 0,
-            writes: 0,
+            in_a_row: 0,
             first: now,
             last: now,
         }
     }
 
-    pub(super) fn add(&mut self, wasted: &Wasted, is_write: bool, now: Moment) {
+    pub(super) fn add(&mut self, wasted: &Wasted, now: Moment) {
         self.patience.add(wasted.waited);
-        self.writes = self.writes.saturating_add(is_write.into());
-        self.lead = self.lead.saturating_add(1);
+        self.in_a_row = self.in_a_row.saturating_add(1);
         self.last = now;
     }
 
-    /// Takes a response that came too late for most clients. One that is no slower than those before it speaks against a queue.
-    pub(super) fn answered_late(&mut self, is_slower: bool) {
-        self.lead = if is_slower { self.lead.saturating_sub(2) } else { 0 };
+    /// Takes a response that came too late for most clients.
+    pub(super) const fn answered_late(&mut self) {
+        self.in_a_row = 0;
     }
 
     pub(super) fn is_stale(&self, now: Moment) -> bool {
         now.since(self.last) > STALE
     }
 
-    /// True if the evidence suffices after the request `last`, whose operation behaves like `normal`.
-    pub(super) fn suffices(&self, last: &Wasted, normal: &Normal) -> bool {
-        let patience = self.patience().mean;
+    /// True if the evidence suffices after the request `last`.
+    pub(super) fn suffices(&self, last: &Wasted, service: &Service) -> bool {
+        let (patience, time) = (self.patience().mean, service.normal.time().unwrap_or_default());
         // A smaller backlog is gone before the next client gives up, even at a single worker. The service then recovers unaided.
-        let backlog = (normal.time().unwrap_or_default())
-            .saturating_mul(self.patience.clients.saturating_add(last.newer));
+        let backlog = time.saturating_mul(self.patience.clients.saturating_add(last.newer));
         // Responses that got slower before they stopped are a sign of a queue, which grows with every moment of delay.
-        let watch = if normal.has_slowed(patience) {
+        // A sudden stop may as well be a cold cache, which the abandoned requests fill. Their retries would then be served.
+        let watch = if service.has_slowed {
             LEAST_WATCH
         } else {
-            WATCH
+            RETRY_PAUSE + patience
         };
-        self.lead >= IN_A_ROW && backlog >= patience && self.last.since(self.first) >= watch
-    }
-
-    pub(super) fn share_of_writes(&self) -> f32 {
-        self.writes as f32 / self.patience.clients.max(1) as f32
+        // At the end of an outage, a held request waits for the response to a probe, and then needs as long again for its own.
+        let has_time_to_spare = time <= patience / 2;
+        has_time_to_spare
+            && self.in_a_row >= IN_A_ROW
+            && backlog >= patience
+            && self.last.since(self.first) >= watch
     }
 
     pub(super) const fn patience(&self) -> Patience {

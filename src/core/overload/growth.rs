@@ -22,13 +22,6 @@ pub(super) struct Rise {
     pub(super) took: Duration,
 }
 
-impl Rise {
-    /// True if the response time has gained at least `slope` seconds per second, apart from some noise.
-    pub(super) fn continues(self, took: Duration, slope: f32, now: Moment) -> bool {
-        took + took / 10 >= self.took + now.since(self.at).mul_f32(slope)
-    }
-}
-
 /// A queue that keeps growing at a service, for operators.
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -63,7 +56,10 @@ impl Growth {
         (normal, workers): (Duration, u32),
         now: Moment,
     ) -> Self {
-        let continued = before.filter(|before| before.first.continues(took, SLOW_GROWTH, now));
+        // A tenth allows for noise.
+        let continued = before.filter(|Self { first, .. }| {
+            took + took / 10 >= first.took + now.since(first.at).mul_f32(SLOW_GROWTH)
+        });
         let (first, first_ahead, samples) = continued.map_or((Rise { at: now, took }, ahead, 0), |before| {
             (before.first, before.ahead.0, before.samples)
         });

@@ -14,7 +14,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::evidence::{Evidence, Patience, WATCH};
+use super::evidence::Patience;
 use super::growth::Rise;
 use super::normal::Normal;
 use super::rates::Rate;
@@ -28,6 +28,8 @@ const PROBE_EVERY: f32 = 10.0;
 const PROBE_INTERVALS: (Duration, Duration) = (Duration::from_millis(250), Duration::from_secs(2));
 /// Response time that is never a reason to lower the limit, unless the clients are very impatient.
 const TOLERABLE: Duration = Duration::from_millis(750);
+/// Multiple of the estimated backlog for which draining goes on. Other proxies add to the backlog until they have engaged too.
+const DRAINING_MARGIN: f32 = 3.0;
 /// Multiple of the clients' patience after which a service that does not answer is called hung rather than overloaded.
 const LONGEST_BACKLOG: u32 = 5;
 
@@ -41,6 +43,8 @@ enum Stage {
 #[derive(Debug, Clone, Copy)]
 struct Draining {
     since: Moment,
+    /// Time by which any backlog would be gone, and a probe answered.
+    until: Moment,
     last_probe: Moment,
     probe_interval: Duration,
     /// Responses per second that the service delivered last, and the number of requests that it usually has.
@@ -48,8 +52,6 @@ struct Draining {
     usual_concurrency: f32,
     /// The latest response that only a patient client got, and that was clearly quicker than the one before.
     late_response: Option<Rise>,
-    /// The first such response to a request from before this stage.
-    straggler: Option<Rise>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -60,6 +62,8 @@ struct Limiting {
     round_after: u64,
     /// Time without a response after which a round has failed. It is no shorter than the probe took, which may be normal now.
     gives_up_after: Duration,
+    /// True if the probe was so quick that no backlog can have been left.
+    began_idle: bool,
     /// Response time up to which the limit grows. It follows from the first response, which has met no queue.
     bound: Option<Duration>,
     /// Concurrency and response time when lowering the limit last had an effect, or began.
@@ -95,7 +99,7 @@ impl Round {
     }
 }
 
-/// What follows from a response.
+/// What follows from the end of a request.
 #[derive(PartialEq, Eq)]
 pub(super) enum Verdict {
     Continue,
@@ -108,6 +112,10 @@ pub(super) enum Verdict {
 pub(super) struct Service {
     /// The behaviour of an operation that starves.
     pub(super) normal: Normal,
+    /// True if its responses got slower before they stopped.
+    pub(super) has_slowed: bool,
+    /// Start of the first of its requests that have been given up in a row.
+    pub(super) starves_since: Moment,
     pub(super) endpoints: u32,
 }
 
@@ -119,8 +127,6 @@ pub(super) struct Episode {
     patience: Patience,
     /// Requests per second that clients sent when it began.
     offered: f32,
-    /// True if writes make up most of them, or would occupy most of the service. Otherwise it is enough to hold back the reads.
-    has_many_writes: bool,
     workers: u32,
     /// Least limit, which is the number of endpoints.
     floor: u32,
@@ -136,21 +142,18 @@ pub(super) struct Episode {
 }
 
 impl Episode {
-    pub(super) fn new(service: Service, evidence: &Evidence, offered: f32, now: Moment) -> Self {
-        let (patience, writes) = (evidence.patience(), evidence.share_of_writes());
-        let draining = Draining::new(service, patience.mean, offered, now);
+    pub(super) fn new(service: Service, patience: Patience, offered: f32, now: Moment) -> Self {
         Self {
             since: now,
-            stage: Stage::Draining(draining),
+            stage: Stage::Draining(Draining::new(service, patience.mean, offered, now)),
             patience,
             offered,
-            has_many_writes: writes > 0.5 || offered * writes > draining.throughput / 2.0,
             workers: service.normal.workers(),
             floor: 1,
             slots: BTreeSet::new(),
             last_slot: 0,
             last_wait: now,
-            last_response: service.normal.has_slowed(patience.mean).then_some(now),
+            last_response: service.has_slowed.then_some(now),
             served: Rate::default(),
             shed: Rate::default(),
         }
@@ -170,17 +173,9 @@ impl Episode {
         self.since.minus(self.patience.longest + CALM)
     }
 
-    /// False if there are few writes, or if the responses have stopped without first getting slower and none has come since.
-    pub(super) const fn may_hold_writes(&self) -> bool {
-        self.has_many_writes && self.last_response.is_some()
-    }
-
-    /// True if the service has had ample time for what it was sent during the clients' last wait and the watch, and for a probe.
+    /// True if a backlog can no longer explain why the probes fail.
     pub(super) fn has_drained_in_vain(&self, now: Moment) -> bool {
-        matches!(self.stage, Stage::Draining(draining) if {
-            let backlog = (self.patience.mean + WATCH).as_secs_f32() * self.offered / draining.throughput;
-            now.since(draining.since).saturating_sub(self.patience.mean).as_secs_f32() > 1.5 * backlog
-        })
+        matches!(self.stage, Stage::Draining(draining) if now >= draining.until)
     }
 
     pub(super) const fn is_draining(&self) -> bool {
@@ -248,7 +243,6 @@ impl Episode {
         &mut self,
         slot: Option<&Slot>,
         (sent, took): (Moment, Duration),
-        has_more_load: bool,
         now: Moment,
     ) -> Verdict {
         self.last_response = Some(now);
@@ -257,15 +251,9 @@ impl Episode {
         }
         match &mut self.stage {
             Stage::Draining(draining) if sent < draining.since => {
+                // Patient clients are still served, and have something to lose.
                 if self.patience.is_exceeded_by(took) {
-                    // Patient clients are still served, so only the signs of a queue justify going on. Each of these requests would have
-                    // found it longer than the one before it.
-                    let first = *draining.straggler.get_or_insert(Rise { at: now, took });
-                    let is_steady =
-                        now.since(first.at) >= first.took / 3 && took <= first.took + first.took / 20;
-                    if is_steady || !has_more_load {
-                        return Verdict::LimitDoesNotHelp;
-                    }
+                    return Verdict::LimitDoesNotHelp;
                 }
             }
             // Everything that was sent before this request has left the server's queue, and little has been sent since.
@@ -275,6 +263,7 @@ impl Episode {
                     limit: draining.first_limit(self.patience.mean),
                     round_after: self.last_slot,
                     gives_up_after: took.max(self.patience.mean.mul_f32(0.8)),
+                    began_idle: took < self.patience.mean / 3,
                     bound: None,
                     lowered_from: None,
                     round: Round::default(),
@@ -304,19 +293,31 @@ impl Episode {
     }
 
     /// Takes a starving operation's request that was given up.
-    pub(super) fn abandoned(&mut self, slot: Option<&Slot>, waited: Duration, service: Service, now: Moment) {
+    pub(super) fn abandoned(
+        &mut self,
+        slot: Option<&Slot>,
+        waited: Duration,
+        service: Service,
+        now: Moment,
+    ) -> Verdict {
         match self.stage {
             Stage::Draining(_) => {
                 // An open circuit breaker may keep all other requests away, but the trouble is evidently not over.
                 self.last_wait = now;
-                // The more patient clients are heard of last.
-                self.patience.add(waited);
+                // The more patient clients are heard of last. That of a probe has also waited in the proxy, which is not counted.
+                if slot.is_none() || waited > self.patience.mean {
+                    self.patience.add(waited);
+                }
             }
-            // No request of this round has been answered in time, so there is a backlog again.
+            // No request of this round has been answered in time.
             Stage::Limiting(limiting)
                 if slot.is_some_and(|slot| slot.number > limiting.round_after)
                     && waited >= limiting.gives_up_after =>
             {
+                // A queue would have served the first of them, so it is their own work that takes so long.
+                if limiting.began_idle && !limiting.has_found_queue {
+                    return Verdict::LimitDoesNotHelp;
+                }
                 self.stage = Stage::Draining(Draining::new(service, self.patience.mean, self.offered, now));
                 self.last_wait = now;
             }
@@ -327,6 +328,7 @@ impl Episode {
                 }
             }
         }
+        Verdict::Continue
     }
 
     pub(super) fn count_response(&mut self, end: AttemptEnd, now: Moment) {
@@ -374,14 +376,17 @@ impl Draining {
         let endpoints = service.endpoints.max(1) as f32;
         let throughput = (service.normal.throughput() * endpoints).min(offered).max(0.1);
         let probe_interval = Duration::from_secs_f32(PROBE_EVERY / throughput);
+        // This counts from the first failure, so each further attempt to drain the same outage lasts much longer than the last.
+        let backlog = now.since(service.starves_since).as_secs_f32() * offered / throughput;
+        let ample = Duration::try_from_secs_f32(DRAINING_MARGIN * backlog).unwrap_or_default();
         Self {
             since: now,
+            until: now.plus(ample).plus(patience),
             last_probe: Moment::ZERO,
             probe_interval: (probe_interval.min(patience / 2)).clamp(PROBE_INTERVALS.0, PROBE_INTERVALS.1),
             throughput,
             usual_concurrency: service.normal.concurrency() * endpoints,
             late_response: None,
-            straggler: None,
         }
     }
 

@@ -11,7 +11,7 @@
 //!      an operation serves nobody                  a probe is answered in time
 //! OFF ────────────────────────────▶ DRAINING ─────────────────────────────────────▶ LIMITING
 //!  ▲                                  │  ▲      a round gets no timely response         │
-//!  │   even a lone request is late    │  └──────────────────────────────────────────────┤
+//!  │   holding back does not help     │  └──────────────────────────────────────────────┤
 //!  └──────────────────────────────────┴──── requests no longer have to wait ────────────┘
 //! ```
 //!
@@ -20,14 +20,13 @@
 //! protection is engaged, nor once an abandoned request has been overtaken ([`Protection::closes_connections`]).
 //!
 //! `operations` follows each operation, `evidence` decides when to engage, and `limit` decides how many requests the service gets
-//! from then on. `demand` tells if the load has risen, and `state` passes events between them all.
+//! from then on. `state` passes events between them all.
 //! `growth` recognises a queue before anybody fails, which is only reported.
 //!
 //! Invariants:
 //! * No request waits unless the clients of its operation have all been giving up, and none is shed before a queue has been found.
 //! * A request to a healthy service costs a few atomic operations. The lock is taken for samples and during trouble.
 
-mod demand;
 mod evidence;
 mod growth;
 mod limit;
@@ -110,7 +109,7 @@ impl Sent {
 pub struct Source {
     page: Page,
     client: u128,
-    is_write: bool,
+    is_exempt: bool,
 }
 
 impl Source {
@@ -120,15 +119,15 @@ impl Source {
         Self {
             page,
             client,
-            is_write: false,
+            is_exempt: false,
         }
     }
 
-    /// Marks a request that has an effect even if its client leaves.
+    /// Marks a request that is never held back, because a slow service would still execute it after its client has left.
     #[doc(hidden)]
     #[must_use]
-    pub const fn with_effect(self, is_write: bool) -> Self {
-        Self { is_write, ..self }
+    pub const fn exempt(self, is_exempt: bool) -> Self {
+        Self { is_exempt, ..self }
     }
 
     /// The operation.

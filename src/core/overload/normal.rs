@@ -10,7 +10,7 @@ use crate::moment::Moment;
 /// Number of samples in the running average. Until there are so many, whatever happens is taken for normal.
 const SAMPLES: u8 = 8;
 /// Time in which the normal response time may rise, and the normal concurrency change, by a factor of e.
-pub(super) const MEMORY: Duration = Duration::from_secs(180);
+const MEMORY: Duration = Duration::from_secs(180);
 /// Time in which the clients of a new proxy connect, so that any concurrency is taken for normal.
 const RAMP_UP: Duration = Duration::from_secs(2);
 /// Time for which each sample protects an operation from being forgotten.
@@ -55,9 +55,9 @@ impl Normal {
         (self.samples > 0).then(|| Duration::from_secs_f32(self.time))
     }
 
-    /// True if the last response was much slower than normal, and took a good part of the clients' `patience`.
-    pub(super) fn has_slowed(&self, patience: Duration) -> bool {
-        self.last > 1.25 * self.time && self.last > patience.as_secs_f32() / 3.0
+    /// True if the last response came after `since`, was much slower than normal, and took a good part of the clients' `patience`.
+    pub(super) fn has_slowed(&self, patience: Duration, since: Moment) -> bool {
+        self.updated >= since && self.last > 1.25 * self.time && self.last > patience.as_secs_f32() / 3.0
     }
 
     /// True if it is not unusual for a request to have so many others ahead of it.

@@ -25,8 +25,9 @@ pub(super) struct Operation {
     served: Moment,
     /// Start of the latest request that was given up without being overtaken, unless a later one has been served since.
     pub(super) missed: Option<Moment>,
-    /// Number of such requests since the last timely response.
+    /// Number of such requests since the last timely response, and the start of the first.
     misses: u32,
+    pub(super) first_miss: Moment,
     /// Start of the latest one that followed others, and came after none had been served for a while. A few misses among timely
     /// responses are no reason to hold any request back.
     starved: Option<Moment>,
@@ -70,6 +71,9 @@ impl Operation {
     /// Takes a request that began at `sent`, and was given up without being overtaken.
     pub(super) fn miss(&mut self, sent: Moment) {
         self.missed = self.missed.max(Some(sent));
+        if self.misses == 0 {
+            self.first_miss = sent;
+        }
         self.misses = self.misses.saturating_add(1);
         if self.misses >= STARVES_FROM && sent.since(self.served) >= LEAST_WATCH {
             self.starved = self.missed;

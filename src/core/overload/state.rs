@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
-use super::demand::Demand;
-use super::evidence::{Evidence, STALE, Wasted};
-use super::growth::{Growth, Rise};
+use super::evidence::{Evidence, Patience, STALE, Wasted};
+use super::growth::Growth;
 use super::limit::{Episode, Service, Verdict};
 use super::operations::{Operation, Operations};
 use super::{AttemptEnd, Sent, Slot, Source};
@@ -12,19 +11,14 @@ use crate::blame::{FIRST_LOOK, is_far_longer, was_patient};
 use crate::moment::Moment;
 use crate::pages::Page;
 
-/// Seconds that the responses to patient clients have to gain per second to show a queue.
-const QUEUE_GROWTH: f32 = 0.25;
-
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) operations: Operations,
     pub(super) growth: Option<Growth>,
-    demand: Demand,
     evidence: Option<Evidence>,
     pub(super) episode: Option<Episode>,
-    /// The first and the latest response that patient clients have got from starving operations, since these responses last
-    /// failed to get slower.
-    late: Option<(Rise, Rise)>,
+    /// Time until which patient clients count as served. That is as long after their last response as that response took.
+    patient_until: Moment,
     /// Time by which the last episode had let go of its requests. They have used up some of their clients' patience in its queue.
     released: Moment,
     /// End of the time in which every response is recorded, because any of them may refute the evidence.
@@ -46,16 +40,22 @@ impl State {
     pub(super) fn expire(&mut self, now: Moment) {
         self.episode.take_if(|episode| episode.is_over(now));
         self.evidence.take_if(|evidence| evidence.is_stale(now));
-        // A backlog would be gone by now, so the traffic is not what makes the service slow.
-        self.demand.has_risen &=
-            !(self.episode.as_ref()).is_some_and(|episode| episode.has_drained_in_vain(now));
+        if (self.episode.as_ref()).is_some_and(|episode| episode.has_drained_in_vain(now)) {
+            self.let_go(now);
+        }
+    }
+
+    /// Ends an episode that does not help.
+    fn let_go(&mut self, now: Moment) {
+        if let Some(episode) = self.episode.take() {
+            self.released = now.plus(episode.patience().mean / 8);
+        }
     }
 
     /// True if a request that `arrived` at that time has to wait for a slot.
     pub(super) fn holds(&self, source: Source, arrived: Moment, now: Moment) -> bool {
         self.episode.as_ref().is_some_and(|episode| {
-            // A slow service still executes a write whose client has left, so holding that back needs the signs of a queue.
-            (!source.is_write || (self.demand.has_risen && episode.may_hold_writes()))
+            !source.is_exempt
                 && self.operations.is_starving(source.page, episode.began())
                 && !episode.is_outwaited(arrived, now)
         })
@@ -75,7 +75,6 @@ impl State {
         };
         let time = normal.time().unwrap_or(took);
         let is_slow = took > 2 * time + FIRST_LOOK;
-        self.demand.learn(sent, !is_slow && self.episode.is_none());
         if self.episode.is_some() {
             // The queue is in the proxy now, and the overload is reported instead.
             self.growth = None;
@@ -103,22 +102,18 @@ impl State {
         let is_late = patience.is_some_and(|patience| patience.is_exceeded_by(took));
         if let Some(episode) = self.episode.as_mut().filter(|_| was_starving || slot.is_some()) {
             episode.count_response(end, now);
-            if episode.answered(slot, (sent, took), self.demand.has_risen, now) == Verdict::LimitDoesNotHelp {
-                self.released = now.plus(episode.patience().mean / 8);
-                self.episode = None;
+            if episode.answered(slot, (sent, took), now) == Verdict::LimitDoesNotHelp {
+                self.let_go(now);
             }
         }
         let operation = self.operations.remember(page, now);
         operation.respond();
         if is_late {
             if was_starving {
-                let latest = Rise { at: now, took };
-                let rise = (self.late.map(|(first, _)| first))
-                    .filter(|first| first.continues(took, QUEUE_GROWTH, now));
+                self.patient_until = self.patient_until.max(now.plus(took));
                 if let Some(evidence) = &mut self.evidence {
-                    evidence.answered_late(rise.is_some());
+                    evidence.answered_late();
                 }
-                self.late = Some((rise.unwrap_or(latest), latest));
             }
             return;
         }
@@ -174,7 +169,6 @@ impl State {
         }
         if overdue_after.is_some() {
             self.suspicious_until = now.plus(STALE);
-            self.demand.abandoned(wasted);
         }
         if !is_unusual {
             return Abandonment::Ordinary;
@@ -196,29 +190,32 @@ impl State {
         endpoints: u32,
         now: Moment,
     ) {
-        if source.is_write && slot.is_none() && !self.demand.has_risen {
+        if source.is_exempt {
             return;
         }
-        let own = self.operations.get(source.page).map(|operation| operation.normal);
-        let normal = own
-            .filter(|own| !own.is_rare())
-            .unwrap_or(self.operations.rare.normal);
-        let service = Service { normal, endpoints };
+        let operation = (self.operations.get(source.page))
+            .filter(|own| !own.normal.is_rare())
+            .unwrap_or(&self.operations.rare);
+        let service = |patience: Patience| Service {
+            normal: operation.normal,
+            has_slowed: operation.normal.has_slowed(patience.mean, self.released),
+            starves_since: operation.first_miss,
+            endpoints,
+        };
         if let Some(episode) = &mut self.episode {
-            if slot.is_some() || abandonment == Abandonment::Starved {
-                episode.abandoned(slot, wasted.waited, service, now);
+            let service = service(episode.patience());
+            if (slot.is_some() || abandonment == Abandonment::Starved)
+                && episode.abandoned(slot, wasted.waited, service, now) == Verdict::LimitDoesNotHelp
+            {
+                self.let_go(now);
             }
         } else if abandonment == Abandonment::Starved && wasted.sent.at >= self.released {
             let evidence = self.evidence.get_or_insert_with(|| Evidence::new(now));
-            evidence.add(wasted, source.is_write, now);
-            // Patient clients have something to lose, unless their responses have stopped, or more load keeps making them slower.
-            let are_all_lost = self.late.is_none_or(|(first, latest)| {
-                let has_grown = latest.took >= first.took.mul_f32(1.5) && now.since(first.at) >= first.took;
-                (has_grown && self.demand.has_risen) || now.since(latest.at) >= latest.took
-            });
-            if are_all_lost && evidence.suffices(wasted, &normal) {
+            evidence.add(wasted, now);
+            let service = service(evidence.patience());
+            if now >= self.patient_until && evidence.suffices(wasted, &service) {
                 let offered = wasted.sent_per_second();
-                self.episode = Some(Episode::new(service, evidence, offered, now));
+                self.episode = Some(Episode::new(service, evidence.patience(), offered, now));
                 self.evidence = None;
             }
         }

@@ -11,7 +11,13 @@ use crate::overload::{AbandonedOperation, GrowingQueue, Report};
 pub fn add_overload(findings: &mut Vec<Finding>, cluster: &str, service: &str, report: &Report, queued: u32) {
     // A service that only hangs has a problem of its own, and one that keeps up again has none.
     let is_holding_back = report.is_draining || queued > 0 || report.shed > 0.0;
-    if !report.is_overloaded || !is_holding_back {
+    if !is_holding_back {
+        return;
+    }
+    if !report.is_overloaded {
+        if let Some(hang) = hang_of(findings, service) {
+            hang.does = does(report, queued);
+        }
         return;
     }
     let impact = match report.is_draining || report.shed > 0.0 {
@@ -91,6 +97,12 @@ pub fn add_abandoned(
     let Some((first, others)) = operations.split_first() else {
         return;
     };
+    if let Some(hang) = hang_of(findings, service) {
+        hang.you.push_str(
+            " An overloaded service looks the same once every response is too late. If it has a fixed number of workers, set \
+             `max_in_flight_per_endpoint` to that number in the cluster's `limits`.",
+        );
+    }
     let title = format!("Clients of {service} are giving up on {}", first.name);
     let more = match others.len() {
         0 => String::new(),
@@ -131,6 +143,12 @@ pub fn name_holders(findings: &mut [Finding], cluster: &str, service: &str, hold
     for finding in findings.iter_mut().filter(|finding| ids.contains(&finding.id)) {
         finding.why = one_line(&format!("{} {holders}", finding.why));
     }
+}
+
+/// The problem of a service that does not respond at all.
+fn hang_of<'a>(findings: &'a mut [Finding], service: &str) -> Option<&'a mut Finding> {
+    let id = format!("service/{service}");
+    (findings.iter_mut()).find(|finding| finding.cause == "hanging" && finding.id == id)
 }
 
 /// An original destination has no cluster of its own, and so no page in the status.
@@ -179,7 +197,7 @@ fn does(report: &Report, queued: u32) -> String {
     let queued = counted(queued.into(), "request");
     if report.is_draining {
         return format!(
-            "Overload protection sends it only occasional probes until its backlog is gone, and holds {queued} in a queue."
+            "Overload protection sends it only occasional probes, so that it can work off any backlog, and holds {queued} in a queue."
         );
     }
     if report.served == 0.0 {

@@ -28,9 +28,14 @@ pub(crate) struct Caller<'a> {
 
 impl RequestCx {
     /// Describes the request to the queues and to the overload protection.
-    pub(super) fn source_for(&self, caller: u128) -> Source {
+    pub(super) fn source_for(&self, cluster: &Cluster, caller: u128) -> Source {
         // Every gRPC call is a POST, and its server stops working on it when it is cancelled.
-        Source::new(self.page(), caller).with_effect(!self.method.is_safe() && !self.is_grpc)
+        let is_write = !self.method.is_safe() && !self.is_grpc;
+        let holds_writes = cluster
+            .options()
+            .overload
+            .is_some_and(|options| options.holds_writes);
+        Source::new(self.page(), caller).exempt(is_write && !holds_writes)
     }
 }
 
@@ -46,7 +51,7 @@ impl Caller<'_> {
             (None, Some(identity)) => HASHER.hash_one(identity),
             (None, None) => HASHER.hash_one(cx.client_ip),
         };
-        cx.source_for(caller.into())
+        cx.source_for(self.cluster, caller.into())
     }
 
     /// Tells a queue in which the request has to wait what it is called.

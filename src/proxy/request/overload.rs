@@ -121,7 +121,7 @@ impl RequestCx {
         }
         let overload = &cluster.state.overload;
         // Only the queue tells callers apart.
-        let source = self.source_for(0);
+        let source = self.source_for(cluster, 0);
         let is_response = matches!(end.0, AttemptEnd::Success | AttemptEnd::Error);
         // The status needs the attempts even while the protection is off, and it may be switched on during an incident.
         if is_response || cluster.options().overload.is_some() {

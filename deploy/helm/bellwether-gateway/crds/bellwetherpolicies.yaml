@@ -240,7 +240,7 @@ spec:
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     overload_protection:
-                      description: "When all clients of an operation give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time."
+                      description: "When all clients of an operation give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time. HTTP writes are included only if you set this to `true` explicitly."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     tenant:

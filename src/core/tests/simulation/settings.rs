@@ -41,6 +41,8 @@ pub struct Settings {
     pub pace: Duration,
     pub proxies: usize,
     pub protects_from_overload: bool,
+    /// True for an explicit `overload_protection: true`.
+    pub holds_writes: bool,
     /// The rule that a control does without.
     pub without: Option<Rule>,
 }
@@ -218,6 +220,7 @@ impl Settings {
             pace: millis(20),
             proxies: 1,
             protects_from_overload: false,
+            holds_writes: false,
             without: None,
         }
     }
@@ -251,6 +254,7 @@ impl Settings {
             sidecars: false,
             has_long_bodies: false,
             pace: millis(20),
+            holds_writes: false,
             proxies: 1,
             protects_from_overload: false,
             without: None,

@@ -156,7 +156,7 @@ fn the_protection_ends_when_a_service_with_spare_workers_is_quick_enough_again()
     for recovered in [0.4, 0.8, 1.5] {
         let work = varying(move |at, rng| match at {
             ..10.0 => about(0.1, rng),
-            ..20.0 => about(6.0, rng),
+            ..25.0 => about(6.0, rng),
             _ => about(recovered, rng),
         });
         let situation = Situation {
@@ -253,7 +253,7 @@ fn a_service_without_a_queue_is_back_as_soon_as_its_outage_ends() {
         }
     };
     for (name, work, patience) in [
-        ("slow requests", with_outage(|_, rng| about(3.0, rng)), 15.0),
+        ("slow requests", with_outage(|_, rng| about(1.0, rng)), 4.0),
         ("a cold cache", with_outage(cold), 3.0),
     ] {
         let clients = Clients {
@@ -271,6 +271,16 @@ fn a_service_without_a_queue_is_back_as_soon_as_its_outage_ends() {
 }
 
 #[test]
+fn requests_are_not_held_if_their_clients_could_not_wait_for_a_probe() {
+    let clients = Clients {
+        patience: fixed(4.5),
+        tries: 1,
+        ..Clients::new(fixed(20.0), with_outage(|_, rng| about(3.0, rng)))
+    };
+    is_untouched("slow requests", &Situation::new(SPARE, vec![clients]));
+}
+
+#[test]
 fn a_patient_minority_without_much_time_to_spare_is_served() {
     let clients = |rate, patience| Clients {
         patience: fixed(patience),
@@ -282,9 +292,8 @@ fn a_patient_minority_without_much_time_to_spare_is_served() {
     };
     for seed in 0..SEEDS {
         let outcome = Situation::new(SPARE, vec![clients(3.0, 6.0), clients(17.0, 2.0)]).run(true, seed);
-        assert!(outcome.held[1] > 0, "seed {seed}: the protection has not engaged");
         assert!(
-            outcome.served(0, 10.0) > 0.9,
+            outcome.served(0, 10.0) > 0.99,
             "seed {seed}: {}",
             outcome.served(0, 10.0)
         );
@@ -330,16 +339,60 @@ fn a_jump_in_reads_does_not_cost_a_few_senders_their_writes() {
 }
 
 #[test]
-fn writes_are_sent_again_once_a_backlog_cannot_explain_the_slowness() {
-    let rising = varying(|at, _| if at < 12.0 { 15.0 } else { 30.0 });
-    let situation = Situation {
-        seconds: 200.0,
-        ..Situation::new(SPARE, vec![webhooks(rising, 1)])
+fn a_jump_in_writes_does_not_cost_those_that_a_slow_service_executes_late() {
+    let rising = varying(|at, _| if at < 12.0 { 10.0 } else { 25.0 });
+    is_untouched("writes", &Situation::new(SPARE, vec![webhooks(rising, 1)]));
+}
+
+#[test]
+fn a_patient_minority_is_served_through_a_slowdown_that_comes_with_a_jump_in_traffic() {
+    let clients = |rate, patience| Clients {
+        patience: fixed(patience),
+        tries: 1,
+        ..Clients::new(rate, gradually_slower(0.3, 5.0))
     };
-    for seed in 0..SEEDS {
-        let held = situation.run(true, seed).held[0];
-        assert!(held < 12 * 30, "{held} were held, seed {seed}");
+    let rising = varying(|at, _| if at < 12.0 { 15.0 } else { 35.0 });
+    let situation = Situation::new(SPARE, vec![clients(fixed(4.0), 6.0), clients(rising, 2.0)]);
+    for seed in 0..10 {
+        let served = situation.run(true, seed).served(0, 0.0);
+        assert!(served > 0.99, "seed {seed}: {served}");
     }
+}
+
+/// Clients for whom a cache miss takes too long, and whose last try finds what their first one has put into the cache.
+fn cache_misses(work: Varying) -> Situation {
+    let clients = Clients {
+        fills_cache: true,
+        patience: fixed(2.0),
+        tries: 4,
+        ..Clients::new(fixed(20.0), work)
+    };
+    Situation::new(SPARE, vec![clients])
+}
+
+#[test]
+fn abandoned_reads_fill_a_cache_that_has_been_flushed() {
+    for miss in [3.0, 5.0] {
+        let situation = cache_misses(varying(move |at, _| if at < 10.0 { 0.05 } else { miss }));
+        is_untouched(&format!("{miss} s"), &situation);
+    }
+}
+
+#[test]
+fn holding_reads_back_does_not_keep_a_cache_cold() {
+    // The responses get slower before they stop, as they do behind a queue.
+    let situation = cache_misses(varying(|at, _| match at {
+        ..10.0 => 0.05,
+        ..12.0 => 1.5,
+        _ => 5.0,
+    }));
+    let mut sum = 0.0;
+    for seed in 0..10 {
+        let outcome = situation.run(true, seed);
+        assert_eq!(outcome.served(0, 30.0), 1.0, "seed {seed}");
+        sum += outcome.served(0, 10.0);
+    }
+    assert!(sum / 10.0 > 0.85, "{sum}");
 }
 
 #[test]

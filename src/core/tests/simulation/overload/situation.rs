@@ -1,5 +1,6 @@
 //! Turns a description of clients and servers into a [`Play`], and measures what the clients got. All times are in seconds.
 
+use std::collections::HashMap;
 use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
@@ -16,6 +17,7 @@ use crate::world::{Application, OnDisconnect, Response, Server};
 const RATE_STEP: f64 = 0.05;
 /// Time between the end of a looping client's call and its next one.
 const LOOP_PAUSE: f64 = 0.001;
+const CACHE_HIT: f64 = 0.05;
 
 /// A value that depends on the time and on chance.
 pub type Varying = Rc<dyn Fn(f64, &mut Prng) -> f64>;
@@ -47,6 +49,8 @@ pub struct Clients {
     pub work: Varying,
     /// False for requests that a server answers without a worker, as it may answer health checks and long polls.
     pub needs_worker: bool,
+    /// True if the work for a call is done only once. Tries that come after it has been finished are answered from a cache.
+    pub fills_cache: bool,
     /// Time after which a client gives up a request. It is the same for all tries of a call.
     pub patience: Varying,
     pub tries: u32,
@@ -65,6 +69,7 @@ impl Clients {
             addresses: 0..1,
             work,
             needs_worker: true,
+            fills_cache: false,
             patience: fixed(3.0),
             tries: 2,
             is_looping: false,
@@ -99,6 +104,8 @@ pub struct Situation {
     pub workers: usize,
     /// True if a server skips queued requests whose clients have left, as gRPC servers do.
     pub skips_abandoned: bool,
+    /// True for an explicit `overload_protection: true`.
+    pub holds_writes: bool,
     pub seconds: f64,
 }
 
@@ -110,6 +117,7 @@ impl Situation {
             servers: 1,
             workers,
             skips_abandoned: false,
+            holds_writes: false,
             seconds: 70.0,
         }
     }
@@ -119,6 +127,7 @@ impl Situation {
         let settings = Settings {
             proxies: self.proxies,
             protects_from_overload: is_protected,
+            holds_writes: self.holds_writes,
             ..Settings::all_defaults(vec![(1, 0); self.servers])
         };
         let mut rng = Prng::new(seed).split();
@@ -126,6 +135,7 @@ impl Situation {
         let service = Service {
             clients: self.clients.clone(),
             kinds: Rc::clone(&kinds),
+            cached_from: HashMap::new(),
             rng,
         };
         let servers = (0..self.servers).map(|_| self.server()).collect();
@@ -176,13 +186,17 @@ impl Situation {
 struct Service {
     clients: Vec<Clients>,
     kinds: Rc<[usize]>,
+    /// For each call, the time from which its response is in the cache.
+    cached_from: HashMap<usize, f64>,
     rng: Prng,
 }
 
 impl Application for Service {
     fn respond(&mut self, call: usize, _: usize, at: f64) -> Response {
-        let work = &self.clients[self.kinds[call]].work;
-        Response::correct(200, work(at, &mut self.rng))
+        let clients = &self.clients[self.kinds[call]];
+        let work = (clients.work)(at, &mut self.rng);
+        let is_hit = clients.fills_cache && *self.cached_from.entry(call).or_insert(at + work) <= at;
+        Response::correct(200, if is_hit { CACHE_HIT } else { work })
     }
 }
 

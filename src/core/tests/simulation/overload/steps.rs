@@ -23,6 +23,8 @@ fn probes_go_by_the_clock_and_the_first_response_ends_the_draining() {
         protection.record((sent, source), slot, (end, waited), (1, || 0), at(millis));
     };
     end(protection.send(0, at(0)), None, AttemptEnd::Success, 300);
+    // The responses get slower before they stop.
+    end(protection.send(0, at(500)), None, AttemptEnd::Success, 1600);
     let backlog: Vec<_> = (10..40)
         .map(|ahead| protection.send(ahead, at(100 * u64::from(ahead))))
         .collect();
@@ -123,29 +125,5 @@ fn the_workers_are_estimated_after_more_traffic_and_after_a_slowdown() {
         let queue = protection.growing_queue(at(ends[ends.len() - 1])).unwrap();
         let error = (queue.workers as usize).abs_diff(workers);
         assert!(error <= workers / 4, "{} instead of {workers}", queue.workers);
-    }
-}
-
-#[test]
-fn writes_are_held_only_if_the_load_has_risen_and_responses_got_slower() {
-    for (last_took, interval, is_held) in [(300, 50, false), (2500, 100, false), (2500, 50, true)] {
-        let protection = Protection::default();
-        let write = Source::new(Page::of("POST", "/", None), 1).with_effect(true);
-        let end = |sent: Sent, end, took| {
-            let now = at(millis_of(sent) + took);
-            protection.record((sent, write), None, (end, now.since(sent.at())), (1, || 0), now);
-        };
-        for number in 0..50 {
-            let took = if number == 49 { last_took } else { 300 };
-            end(protection.send(0, at(100 * number)), AttemptEnd::Success, took);
-        }
-        let mut waiting = std::collections::VecDeque::new();
-        for now in (5000..12_000).step_by(interval) {
-            waiting.push_back(protection.send(50, at(now)));
-            if let Some(sent) = waiting.pop_front_if(|sent| millis_of(*sent) + 3000 <= now) {
-                end(sent, AttemptEnd::ClientLeft, 3000);
-            }
-        }
-        assert_eq!(protection.covers(write, at(12_000)), is_held);
     }
 }

@@ -8,6 +8,7 @@ use bellwether_core::line::{Line, Spot};
 use bellwether_core::overload::{self, AttemptEnd, Protection, Review, Sent, Slot, Source};
 
 use super::{Event, Request, Sim};
+use crate::settings::Settings;
 
 /// Time after which the first request in the queue asks for a slot again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -41,9 +42,9 @@ enum Stage {
     Passed(Option<Slot>),
 }
 
-fn source(request: &Request) -> Source {
+fn source(request: &Request, settings: &Settings) -> Source {
     let operation = &request.order.operation;
-    Source::new(operation.page, operation.caller.into()).with_effect(!request.order.get)
+    Source::new(operation.page, operation.caller.into()).exempt(!request.order.get && !settings.holds_writes)
 }
 
 impl Sim {
@@ -56,10 +57,13 @@ impl Sim {
             shares,
             ..
         } = &mut self.proxy.overload;
-        if !protection.is_engaged() || !protection.covers(source(&request), now) {
+        if !protection.is_engaged() || !protection.covers(source(&request, &self.settings), now) {
             return self.next(id, request);
         }
-        let (waiter, priority) = ((id, source(&request).flow()), request.order.priority);
+        let (waiter, priority) = (
+            (id, source(&request, &self.settings).flow()),
+            request.order.priority,
+        );
         let mut displaced = None;
         let mut join = |queue: &mut Line<_>| {
             queue.push(waiter, priority, Moment::FAR_FUTURE, MAX_QUEUE, now, |other| {
@@ -99,7 +103,7 @@ impl Sim {
             let serving = (self.servers.len() - self.out().len()) as u32;
             let protection = &self.proxy.overload.protection;
             let slot = match protection.admit(
-                source(&request),
+                source(&request, &self.settings),
                 request.arrived,
                 serving,
                 self.proxy.sign_of_life,
@@ -136,7 +140,7 @@ impl Sim {
         let Stage::Held(spot) = request.admission.stage else {
             return;
         };
-        let (source, arrived) = (source(request), request.arrived);
+        let (source, arrived) = (source(request, &self.settings), request.arrived);
         if self.proxy.overload.shares.reconsider(source.flow()) {
             self.wake_queue();
         }
@@ -175,7 +179,13 @@ impl Sim {
             Stage::Unlimited | Stage::Held(_) => None,
         };
         let listed = self.servers.iter().filter(|server| server.listed).count() as u32;
-        protection.record((sent, source(request)), slot, (end, waited), (listed, || 0), now);
+        protection.record(
+            (sent, source(request, &self.settings)),
+            slot,
+            (end, waited),
+            (listed, || 0),
+            now,
+        );
         self.wake_queue();
     }
 
@@ -188,7 +198,7 @@ impl Sim {
                 overload.protection.count_shed(self.now);
             }
             Stage::Passed(slot) => {
-                overload.shares.release(source(request).flow());
+                overload.shares.release(source(request, &self.settings).flow());
                 if let Some(slot) = slot {
                     overload.protection.release(&slot, self.now);
                     self.wake_queue();
