@@ -198,7 +198,8 @@ impl State {
             .unwrap_or(&self.operations.rare);
         let service = |patience: Patience| Service {
             normal: operation.normal,
-            has_slowed: operation.normal.has_slowed(patience.mean, self.released),
+            // Slow responses from before the last episode have proved misleading, but one that has ended it is a fresh sign.
+            has_slowed: (operation.normal).has_slowed(patience.mean, self.released.minus(patience.mean / 4)),
             starves_since: operation.first_miss,
             endpoints,
         };
