@@ -31,7 +31,9 @@ clusters:
       - { address: "10.0.0.11:3000", zone: a }
       - { address: "10.0.0.12:3000", zone: b }
       - { address: "10.0.0.13:3000", zone: c }
-    leader: patroni                     # GET http://<host>:8008/patroni on each node, every second
+    leader:
+      preset: patroni                   # probes http://<host>:8008 on each node, every second
+      database_port: 5432               # shows at once that a database has crashed together with its Patroni
     health_check: { path: /ready, port: 3001 }   # the leader must also be able to serve
   postgres:
     endpoints: ["10.0.0.11:5432", "10.0.0.12:5432", "10.0.0.13:5432"]

@@ -727,14 +727,11 @@ pub(super) fn accept_lower(context: &AdminContext, name: &str, reason: &str) -> 
         let snapshot = leadership.group.snapshot();
         // If only the members decide, all of them may have been reset, and then no other source can confirm it.
         let is_disbelieved = snapshot.view.leader_at(now).is_none()
-            && snapshot
-                .view
-                .all()
-                .any(|(_, known)| known.stale_claimant || known.foreign && known.role == Role::Leader);
-        if !leadership.group.accept_behind()
-            && !is_disbelieved
-            && leadership.group.with(|state| state.regression().is_none())
-        {
+            && snapshot.view.all().any(|(_, known)| {
+                let is_barred = known.foreign || snapshot.view.phase == GroupPhase::Conflict;
+                known.stale_claimant || is_barred && known.role == Role::Leader
+            });
+        if !is_disbelieved && leadership.group.with(|state| state.regression().is_none()) {
             return Err(
                 Problem::new(409, format!("nothing is to be accepted for cluster `{name}`")).help(
                     "this applies only to a group that is `fenced`, or whose claims to lead are all stale",

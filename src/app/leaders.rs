@@ -93,6 +93,9 @@ impl LeaderKeeper {
             };
             let now = self.control_cx.now();
             registries.follow(&self, &leadership);
+            self.control_cx.with(&self.cluster, |cluster, _| {
+                (leadership.group).set_lists_one_server(cluster.options().lists_one_server);
+            });
             databases = Databases::follow(databases, &leadership, &mut self.rng);
             if now >= leadership.group.next_tick() {
                 leadership.apply(GroupEvent::Tick, now);
@@ -458,13 +461,17 @@ impl LeaderKeeper {
                 let evidence = regression.to_string();
                 tracing::error!(
                     cluster = &*self.cluster,
-                    "the epoch has gone back: {evidence}. Writes are refused until an operator accepts it: \
+                    "the epoch has gone back: {evidence}. Writes are refused until all members follow this leader, or an operator accepts it: \
                      POST /api/v1/leaders/{}/accept-epoch",
                     self.cluster
                 );
                 self.event("", "fenced", "epoch_regression", evidence);
             }
             Effect::Accepted(regression) => {
+                tracing::warn!(
+                    cluster = &*self.cluster,
+                    "the proxy follows the leader although {regression}. Writes that were made in between may be lost"
+                );
                 self.event("fenced", "accepted", "epoch_regression", regression.to_string());
             }
             Effect::Foreign { member, cluster_id } => {
@@ -476,7 +483,7 @@ impl LeaderKeeper {
                     "",
                     &self.label(leadership, member),
                     "position_went_back",
-                    String::new(),
+                    "it lacks writes that the proxy has seen".to_owned(),
                 );
             }
             Effect::Doubted(waiting) => {

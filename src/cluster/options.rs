@@ -40,6 +40,12 @@ pub struct ClusterOptions {
     pub tenant: Vec<bellwether_route::HashKey>,
     /// True if requests wait for a stalled primary beyond `leader.hold`, whose time limits are then defaults.
     pub waits_out_stalls: bool,
+    /// True if `leader.max_age` is set, so that it does not follow Patroni's `ttl`.
+    #[doc(hidden)]
+    pub has_explicit_max_age: bool,
+    /// True if the configuration names a single server, or only applications in front of a single database.
+    #[doc(hidden)]
+    pub lists_one_server: bool,
     /// True if a replica's server error is taken as a sign that the read has tried to write.
     pub learns_writing_reads: bool,
 }

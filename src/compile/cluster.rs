@@ -144,6 +144,14 @@ fn options(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) 
     if let Some(leader) = &cluster.leader.value {
         options.waits_out_stalls = (leader.hold.value.as_ref())
             .is_some_and(|hold| !hold.max_wait.is_written() && !hold.max_failover.is_written());
+        options.has_explicit_max_age = leader.max_age.is_some() || leader.elect.is_some();
+        options.lists_one_server = cluster.endpoints.as_ref().is_some_and(|endpoints| {
+            let mut servers = (endpoints.iter())
+                .map(|endpoint| &endpoint.database.as_ref().unwrap_or(&endpoint.address).value);
+            servers
+                .next()
+                .is_some_and(|first| servers.all(|other| other == first))
+        });
         options.learns_writing_reads = super::leader::fronts_databases(cluster, leader)
             && (leader.from_responses.as_ref()).is_none_or(|responses| responses.behind_status.is_none());
     }

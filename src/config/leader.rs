@@ -146,8 +146,8 @@ object! {
         /// The time limit for a probe. A database that misses it is also tried on a second connection, and counts as unresponsive after four times this long.
         timeout: Sp<Duration> = "500ms" in (1, u32::MAX);
         /// How long a report that a member is the leader stays valid without being confirmed again.
-        max_age: Option<Sp<Duration>> = none as "5s; 25s with patroni, where it must be between `loop_wait` and `ttl`" in (1, u32::MAX);
-        /// Who gets writes if two members claim to be the leader (split brain). `highest_epoch` picks the higher epoch, and nobody in a tie. `keep_current` differs by keeping the current leader in a tie, and `reject_writes` always picks nobody. A registry takes precedence over all three.
+        max_age: Option<Sp<Duration>> = none as "5s; with patroni, 5s less than its `ttl`" in (1, u32::MAX);
+        /// Who gets writes if two members claim to be the leader (split brain), and [neither is excluded](databases.md#who-gets-the-writes). `highest_epoch` picks the higher epoch, and nobody in a tie. `keep_current` differs by keeping the current leader in a tie, and `reject_writes` picks nobody even beside an excluded member. A registry takes precedence over all three.
         on_conflict: Sp<OnConflict> = "highest_epoch" as "highest_epoch; equal epochs: reject_writes";
         /// How long writes, and `leader` or `strong` reads, wait in the proxy while there is no usable leader. They then get 503 `no_leader` with `Retry-After`.
         hold: Sp<Option<Hold>> = "10s";

@@ -127,3 +127,56 @@ async fn the_status_says_that_writes_are_held_only_while_they_are() {
         eventually_async(expected, || async { problems(&proxy).await.contains(expected) }).await;
     }
 }
+
+/// Members that report their roles and positions, but no epoch.
+async fn without_epochs(members: &[Member]) -> Proxy {
+    let text = config(members, "", "      hold: 5s\n").replace("epoch: /term, ", "");
+    members[0].leads(0);
+    let proxy = proxy(&text.replace("max_age: 20s", "max_age: 2s")).await;
+    leader_is(&proxy, &members[0]).await;
+    eventually_async("the others have reported", || async {
+        group(&proxy).await["endpoints"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .all(|member| member["role"] != "unknown")
+    })
+    .await;
+    proxy
+}
+
+#[tokio::test]
+async fn a_leader_that_has_crashed_is_in_no_conflict_with_its_successor() {
+    let members = three();
+    let proxy = without_epochs(&members).await;
+    members[0].upstream.stopped().await;
+    members[1].leads(0);
+    assert_eq!(write(&proxy, "1").await.text(), "b");
+}
+
+#[tokio::test]
+async fn a_former_leader_that_returns_neither_stops_the_writes_nor_gets_them_back() {
+    let members = three();
+    let [a, b, _] = &members;
+    let proxy = without_epochs(&members).await;
+    a.set(|act| act.is_silent = true);
+    b.leads(0);
+    leader_is(&proxy, b).await;
+    a.set(|act| act.is_silent = false);
+    problem(&proxy, "stale_leader").await;
+    assert_eq!(write(&proxy, "1").await.text(), "b");
+    b.upstream.stopped().await;
+    write(&proxy, "2").await.is_refusal(503, "no_leader");
+}
+
+#[tokio::test]
+async fn a_lower_epoch_is_followed_once_every_member_reports_it() {
+    let members = cluster("one", 9);
+    let proxy = proxy(&identified(&members, "")).await;
+    leader_is(&proxy, &members[0]).await;
+    members[0].set(|act| (act.leads, act.term) = (false, 2));
+    members[1].leads(2);
+    problem(&proxy, "no_leader").await;
+    members[2].set(|act| act.term = 2);
+    leader_is(&proxy, &members[1]).await;
+}

@@ -381,8 +381,8 @@ def config(postgres: Postgres, *sources: str) -> str:
         ('address: ":5000"', 'address: "127.0.0.1:{pg-write}"'),
         ('address: ":5001"', 'address: "127.0.0.1:{pg-read}"'),
         ("port: 3001", f"port: {postgres.health}"),
-        ("leader: patroni", f"leader: {{ {', '.join(leader)} }}"),
-        ("      preset: patroni\n", "".join(f"      {line}\n" for line in leader)),
+        ("database_port: 5432", f"database_port: {postgres.sql}"),
+        ("preset: patroni", "\n      ".join(leader)),
     ]
     for number, (host, member) in enumerate(zip(HOSTS, NAMES, strict=True), 11):
         changes.append((f'address: "10.0.0.{number}:3000"', f'address: "{host}:{postgres.http}", labels: {{ name: {member} }}'))

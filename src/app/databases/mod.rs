@@ -2,10 +2,12 @@
 //! of it.
 //!
 //! This file sends the questions. [`results`] turns what comes back into one observation for each database, and [`publish`]
-//! passes that to the group. [`past`] remembers the promotions and conflicts that decide between two primaries.
+//! passes that to the group, together with the [`facts`] that relate it to the other members. Nothing here decides who leads:
+//! that is [`bellwether_core::group::succession`].
 
 mod applications;
-mod past;
+mod facts;
+mod patroni;
 mod publish;
 mod remedy;
 mod report;
@@ -18,12 +20,14 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use bellwether_core::group::succession::Standing;
 use bellwether_core::group::{GroupPhase, Member};
 use bellwether_core::status::SourceTrouble;
 use bellwether_core::{Moment, Prng};
 use serde_json::Value;
 use tokio::task::JoinSet;
 
+use self::patroni::{Lock, MemberState};
 use self::remedy::Succession;
 use self::server::{LEAST_GAP, Server};
 use crate::leaders::{self, LeaderKeeper};
@@ -32,13 +36,17 @@ use bellwether_cluster::group::Leadership;
 use bellwether_cluster::group::database::{
     Connection, DatabaseSettings, Engine, Failure, Location, TimeLimits,
 };
-use bellwether_cluster::group::question::{AnswerRules, MemberAnswer};
-use bellwether_cluster::probe::{CheckOutcome, CheckTarget};
+use bellwether_cluster::group::question::AnswerRules;
+use bellwether_cluster::probe::{self, CheckOutcome, CheckTarget};
 
 /// Interval of the test whether PostgreSQL waits for the end of the kept connection. It costs the server a process.
 const SHUTDOWN_TEST: Duration = Duration::from_secs(5);
 
 /// The databases of one cluster, for as long as their settings stay the same.
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "settings and facts that are independent of each other"
+)]
 pub(super) struct Databases {
     leadership: Arc<Leadership>,
     settings: Arc<DatabaseSettings>,
@@ -52,6 +60,10 @@ pub(super) struct Databases {
     is_starting: bool,
     /// The cluster's setting of that name, as of the last round of questions.
     waits_out_stalls: bool,
+    has_explicit_max_age: bool,
+    lock: Lock,
+    /// True once a Patroni has shown that its version tells whether a replica streams.
+    tells_streaming: bool,
     work: JoinSet<Asked>,
     rng: Prng,
 }
@@ -67,8 +79,10 @@ pub(super) struct Asked {
 
 enum Answer {
     Database(Result<(Connection, Value), Failure>),
-    /// With the host that was asked.
-    Patroni(Result<(MemberAnswer, Option<Arc<str>>), CheckOutcome>),
+    Patroni(Result<MemberState, CheckOutcome>),
+    /// Patroni refuses connections, and so does a database that the proxy does not log in to.
+    BothRefuse(Failure),
+    PatroniTtl(Option<Duration>),
     /// Whether it is shutting down.
     IsStopping(bool),
 }
@@ -80,12 +94,9 @@ impl Databases {
         leadership: &Arc<Leadership>,
         rng: &mut Prng,
     ) -> Option<Self> {
-        let Some(settings) = leadership.sources.database() else {
-            known?.leadership.group.set_disputed(&[]);
-            return None;
-        };
+        let settings = leadership.sources.database()?;
         let Some(mut known) = known.take_if(|known| known.settings == *settings) else {
-            // A new password does not settle a conflict.
+            // A new password must not hide a restart.
             let (servers, last_key) = known
                 .map(|known| (known.servers, known.last_key))
                 .unwrap_or_default();
@@ -102,6 +113,9 @@ impl Databases {
                     && !leadership.settings.registry
                     && leadership.group.snapshot().view.leader.is_none(),
                 waits_out_stalls: false,
+                has_explicit_max_age: true,
+                lock: Lock::default(),
+                tells_streaming: false,
                 work: JoinSet::new(),
                 rng: rng.split(),
             });
@@ -121,6 +135,7 @@ impl Databases {
     pub(super) fn ask(&mut self, keeper: &LeaderKeeper, cluster: &Cluster, now: Moment) -> Moment {
         self.locate(cluster);
         self.waits_out_stalls = cluster.options().waits_out_stalls;
+        self.has_explicit_max_age = cluster.options().has_explicit_max_age;
         let keys: Vec<u64> = self.servers.keys().copied().collect();
         let mut next = Moment::FAR_FUTURE;
         for key in keys {
@@ -151,7 +166,10 @@ impl Databases {
             match ended {
                 Ok(asked) => return Poll::Ready(Some(asked)),
                 // Its database would never be asked again.
-                Err(_panic) => self.servers.clear(),
+                Err(_panic) => {
+                    self.servers.clear();
+                    self.lock.turn.is_running = false;
+                }
             }
         }
         match self.servers.values_mut().any(|server| server.hurry_if_closed(cx)) {
@@ -179,7 +197,7 @@ impl Databases {
     pub(super) fn troubles(&self) -> impl Iterator<Item = SourceTrouble> {
         let view = Arc::clone(&self.leadership.group.snapshot().view);
         let has_leader = view.incumbent.is_some() && view.phase != GroupPhase::Conflict;
-        self.servers.values().filter_map(move |server| {
+        let of_servers = self.servers.values().filter_map(move |server| {
             let succession = if has_leader && !self.is_incumbent(server) {
                 Succession::Settled
             } else if self.settings.has_patroni || self.leadership.settings.registry {
@@ -194,8 +212,41 @@ impl Databases {
             } else {
                 Succession::Impossible
             };
-            server.trouble(self.settings.engine, succession, self.absent_rival(server))
-        })
+            let standing = self.standing(server);
+            let exclusion = match standing {
+                Standing::Excluded(why) if server.claims() && self.is_excluded(server) => {
+                    let leader = self.servers.values().find(|other| self.is_incumbent(other));
+                    Some(remedy::for_excluded(why, leader.is_some_and(Server::claims)))
+                }
+                _ => None,
+            };
+            server.trouble(
+                self.settings.engine,
+                succession,
+                standing,
+                self.absent_rival(server),
+                exclusion,
+            )
+        });
+        of_servers.chain(self.lock.trouble(self.max_age()))
+    }
+
+    /// A server that keeps this primary from leading, although it no longer answers as a primary itself.
+    fn absent_rival(&self, server: &Server) -> Option<&Server> {
+        let is_disputed = |server: &Server| self.standing(server) == Standing::Disputed;
+        let answers_as_primary = |server: &Server| server.claims() && !server.is_gone();
+        if !answers_as_primary(server) || !is_disputed(server) {
+            return None;
+        }
+        (self.servers.values()).find(|other| is_disputed(other) && !answers_as_primary(other))
+    }
+
+    /// Time for which a report is trusted.
+    fn max_age(&self) -> Duration {
+        match self.lock.max_age() {
+            Some(max_age) if !self.has_explicit_max_age => max_age,
+            _ => self.leadership.settings.claim_ttl,
+        }
     }
 
     /// IDs of the endpoints whose database is down or silent.
@@ -315,16 +366,42 @@ impl Databases {
                 let timeout = limits.after(server.patroni_took.unwrap_or_default());
                 let location = server.location.clone();
                 let question = question.clone();
+                let tests_database = !self.settings.logs_in() && !location.is_endpoint();
                 spawn(Box::pin(async move {
-                    let question = &question;
-                    let ask = |target: CheckTarget| async move {
-                        Ok((leaders::put(&target, question, None, timeout).await?, target.host))
-                    };
-                    Answer::Patroni(location.try_each(timeout, ask).await)
+                    let ask = |target| patroni::member_state(target, &question, timeout);
+                    let state = location.try_each(timeout, ask).await;
+                    // A database outlives its Patroni, so only its own port shows that both have crashed.
+                    if tests_database
+                        && matches!(state, Err(CheckOutcome::Refused(_)))
+                        && let Err(refused @ CheckOutcome::Refused(_)) = location
+                            .try_each(timeout, |target| connect(target, timeout))
+                            .await
+                    {
+                        return Answer::BothRefuse(Failure::down(refused));
+                    }
+                    Answer::Patroni(state)
+                }));
+            }
+            let knows_config = server.patroni_misses == 0
+                && (server.patroni_report.as_ref())
+                    .is_some_and(|report| report.said.is_claim() && !report.facts.is_cut_off);
+            if knows_config && self.lock.turn.begin(patroni::CONFIG_INTERVAL, now) {
+                let timeout = limits.after(server.patroni_took.unwrap_or_default());
+                let (location, question) = (server.location.clone(), question.clone());
+                spawn(Box::pin(async move {
+                    let ask = |target| patroni::ttl(target, &question, timeout);
+                    Answer::PatroniTtl(location.try_each(timeout, ask).await.ok().flatten())
                 }));
             }
             next = next.min(server.patroni_turn.due(every));
         }
         next
+    }
+}
+
+async fn connect(target: CheckTarget, timeout: Duration) -> Result<(), CheckOutcome> {
+    match probe::connect(&target, timeout).await {
+        CheckOutcome::Pass => Ok(()),
+        failure => Err(failure),
     }
 }

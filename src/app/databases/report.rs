@@ -1,21 +1,24 @@
 //! What a database or its Patroni has said: the observation, and the facts that relate it to the other members.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::group::lineage::Fork;
 use bellwether_core::group::observation::{Member, Observation, Role};
 use bellwether_core::group::position::PositionType;
+use bellwether_core::group::succession::Origin;
 use bellwether_core::group::{Lineage, Position};
 use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
 
+use super::patroni::MemberState;
 use bellwether_cluster::group::database::Failure;
+use bellwether_cluster::group::presets;
 use bellwether_cluster::group::question::{
     AnswerContent, AnswerRules, Language, MemberAnswer, Question, QuestionContext, Unreadable,
 };
-use bellwether_cluster::group::{Leadership, presets};
 
 #[derive(Debug, Clone)]
 pub(super) struct Report {
@@ -23,7 +26,32 @@ pub(super) struct Report {
     pub(super) said: Observation,
     /// True if the server takes writes, whatever the proxy makes of that.
     pub(super) is_primary: bool,
+    /// True for a primary whose Patroni does not hold the lock.
+    pub(super) lacks_lock: bool,
+    /// True if the server has gone since, and only the facts are left.
+    pub(super) is_withdrawn: bool,
     pub(super) facts: Facts,
+}
+
+/// What tells one run of a server from the next.
+#[derive(Debug, Clone)]
+pub(super) struct Process {
+    instance: Option<Arc<str>>,
+    uptime: Duration,
+    seen_at: Moment,
+}
+
+impl Process {
+    /// MySQL names no instance, so its uptime has to tell. That is in whole seconds, and a brief probe repeats the last one.
+    pub(super) fn is_successor_of(&self, before: &Self) -> bool {
+        match (&self.instance, &before.instance) {
+            (Some(own), Some(earlier)) => own != earlier,
+            _ => {
+                let unseen = self.seen_at.since(before.seen_at);
+                self.uptime < before.uptime || self.uptime + Duration::from_secs(2) < unseen
+            }
+        }
+    }
 }
 
 #[derive(Debug, Clone, Default, Deserialize)]
@@ -35,11 +63,15 @@ pub(super) struct Report {
 pub(super) struct Facts {
     /// Identity of the running server, under whichever address.
     pub(super) instance: Option<Arc<str>>,
+    /// Seconds since its start.
+    uptime: Option<u64>,
     pub(super) is_never_promoted: bool,
     /// True if a replica has a connection to its source.
     pub(super) is_linked: bool,
     /// Redis: true if it has had none since its start.
     pub(super) was_never_linked: bool,
+    /// Redis: whether it stores anything.
+    pub(super) has_keys: Option<bool>,
     /// Position at which a primary was promoted.
     forked_at: Option<u64>,
     /// Redis: the history before that.
@@ -53,11 +85,17 @@ pub(super) struct Facts {
     /// Patroni: their names, and the member's own.
     pub(super) streams_to: Vec<String>,
     pub(super) name: Option<String>,
+    /// Patroni: whether a replica streams. Versions before 3.0.4 never say so.
+    pub(super) is_streaming: bool,
+    /// Patroni: it is not in contact with its registry, and would block on a request for its configuration.
+    pub(super) is_cut_off: bool,
     /// MySQL: `read_only` is off.
     pub(super) is_writable: bool,
     /// MySQL: the `server_id` of the member, and of its source.
     pub(super) server_id: Option<String>,
     pub(super) source_id: Option<String>,
+    /// MySQL, but not MariaDB: the `server_uuid`.
+    pub(super) storage_id: Option<Arc<str>>,
     /// MySQL: its position with what was written on it.
     position_as_source: Option<String>,
     /// MariaDB: what it has applied as a replica, which a promotion leaves as it is.
@@ -74,12 +112,7 @@ pub(super) struct Facts {
     pub(super) is_full: bool,
 }
 
-pub(super) fn context<'a>(
-    leadership: &Leadership,
-    host: &'a str,
-    sent_at: Moment,
-    now: Moment,
-) -> QuestionContext<'a> {
+pub(super) fn context(max_age: Duration, host: &str, sent_at: Moment, now: Moment) -> QuestionContext<'_> {
     QuestionContext {
         language: Language::Http,
         member: Member(0),
@@ -87,7 +120,7 @@ pub(super) fn context<'a>(
         host,
         sent_at,
         received_at: now,
-        ttl: leadership.settings.claim_ttl,
+        ttl: max_age,
     }
 }
 
@@ -95,6 +128,8 @@ impl Report {
     fn new(said: Observation, facts: Facts) -> Self {
         Self {
             is_primary: said.role == Role::Leader,
+            lacks_lock: false,
+            is_withdrawn: false,
             said,
             facts,
         }
@@ -121,10 +156,11 @@ impl Report {
     }
 
     pub(super) fn of_patroni(
-        answer: &MemberAnswer,
+        state: &MemberState,
         question: &Question,
         asked: QuestionContext<'_>,
     ) -> Result<Self, Unreadable> {
+        let answer = &state.answer;
         let said = question.reading.read(answer, asked)?;
         let mut facts = Facts {
             is_never_promoted: presets::is_never_promoted(question, answer),
@@ -140,8 +176,41 @@ impl Report {
             facts.name = json["patroni"]["name"].as_str().map(str::to_owned);
             facts.received = json["xlog"]["received_location"].as_u64();
             facts.is_linked = matches!(said.role, Role::Follower | Role::Reserved);
+            facts.is_streaming = json["replication_state"] == "streaming";
+            facts.is_cut_off = json["cluster_unlocked"] == true || json["failsafe_mode_is_active"] == true;
         }
-        Ok(Self::new(said, facts))
+        let mut report = Self::new(said, facts);
+        if report.is_primary && state.lacks_lock {
+            report.lacks_lock = true;
+            report.said.role = Role::Reserved;
+        }
+        Ok(report)
+    }
+
+    pub(super) fn uptime(&self) -> Option<Duration> {
+        self.facts.uptime.map(Duration::from_secs)
+    }
+
+    pub(super) fn process(&self) -> Option<Process> {
+        Some(Process {
+            instance: self.facts.instance.clone(),
+            uptime: self.uptime()?,
+            seen_at: self.said.sent_at,
+        })
+    }
+
+    /// What a primary has from other servers.
+    pub(super) fn origin(&self) -> Option<Origin> {
+        let position = match (self.facts.forked_at, &self.facts.applied) {
+            _ if !self.is_primary => return None,
+            (Some(fork), _) => Position::U64(fork),
+            (None, Some(applied)) => PositionType::Vector.parse(applied).ok()?,
+            // The GTIDs of MySQL name the server that wrote them, so its whole position compares with that of any other.
+            (None, None) if self.facts.server_id.is_some() => self.said.position.clone()?,
+            (None, None) => return None,
+        };
+        let history = self.facts.parent.as_ref().map(|parent| Lineage::of("", parent));
+        Some(Origin { history, position })
     }
 
     /// Puts the answer of a database under the authority of its Patroni: it leads only if both say so, and only for as long as
@@ -204,32 +273,6 @@ impl Report {
     pub(super) fn covers(&self, other: &Self) -> bool {
         (self.said.position.as_ref().zip(other.said.position.as_ref()))
             .is_none_or(|(own, theirs)| own.covers(theirs))
-    }
-
-    /// False if its position may be beyond that of `other` without including it. Two MariaDB or Redis primaries give out the same
-    /// numbers for different writes, so only what one of them has replicated proves anything.
-    pub(super) fn has_replicated_all_of(&self, other: &Self) -> bool {
-        let Some(applied) = &self.facts.applied else {
-            return (self.facts.forked_at.zip(other.said.position.as_ref()))
-                .is_none_or(|(fork, theirs)| Position::U64(fork).covers(theirs));
-        };
-        let applied = PositionType::Vector.parse(applied).ok();
-        (applied.zip(other.said.position.as_ref())).is_some_and(|(applied, theirs)| applied.covers(theirs))
-    }
-
-    /// True if GTIDs prove that it has every write of another primary.
-    pub(super) fn has_all_transactions_of(&self, other: &Self) -> bool {
-        let has_gtids = |report: &Self| report.facts.server_id.is_some() && report.said.position.is_some();
-        has_gtids(self) && has_gtids(other) && self.covers(other) && self.has_replicated_all_of(other)
-    }
-
-    /// True if the position of a promoted replica shows writes that did not come from its `source`.
-    pub(super) fn has_written_since_leaving(&self, source: &Self) -> bool {
-        match (&self.said.position, self.facts.forked_at, &self.facts.applied) {
-            (Some(position), Some(fork), _) => !Position::U64(fork).covers(position),
-            (Some(_), None, Some(_)) => !self.has_replicated_all_of(self),
-            _ => !source.covers(self),
-        }
     }
 
     /// True for a replica with writes of a former primary that this one lacks, and whose numbers it gives out again. The replica

@@ -30,6 +30,7 @@ impl Databases {
             answer,
             is_unreachable,
         } = asked;
+        let max_age = self.max_age();
         let (Some(server), Some(question)) = (self.servers.get_mut(&key), &self.leadership.sources.question)
         else {
             return;
@@ -47,6 +48,16 @@ impl Databases {
                 }
                 return;
             }
+            Answer::PatroniTtl(ttl) => {
+                self.lock.turn.is_running = false;
+                self.lock.ttl = ttl.or(self.lock.ttl);
+                return;
+            }
+            Answer::BothRefuse(failure) => {
+                server.patroni_turn.is_running = false;
+                server.patroni_misses = server.patroni_misses.saturating_add(1);
+                self.fail(keeper, key, failure, now)
+            }
             Answer::Database(answer) => {
                 server.turn.is_running = false;
                 server.overdue_at = Moment::FAR_FUTURE;
@@ -55,11 +66,7 @@ impl Databases {
                     .and_then(|(connection, answer)| {
                         server.peer = Some(connection.peer().clone());
                         server.connection = Some(connection);
-                        Report::of_database(
-                            answer,
-                            &self.rules,
-                            report::context(&self.leadership, "", sent_at, now),
-                        )
+                        Report::of_database(answer, &self.rules, report::context(max_age, "", sent_at, now))
                     });
                 match report {
                     Ok(report) => {
@@ -94,13 +101,12 @@ impl Databases {
             Answer::Patroni(answer) => {
                 server.patroni_turn.is_running = false;
                 server.patroni_took = Some(now.since(sent_at));
-                let report = answer.and_then(|(answer, host)| {
-                    if answer.is_failure_of_sidecar() {
+                let report = answer.and_then(|state| {
+                    if state.answer.is_failure_of_sidecar() {
                         return Err(CheckOutcome::Broken("its sidecar does not reach it".into()));
                     }
-                    let asked =
-                        report::context(&self.leadership, host.as_deref().unwrap_or(""), sent_at, now);
-                    Report::of_patroni(&answer, question, asked)
+                    let asked = report::context(max_age, state.host.as_deref().unwrap_or(""), sent_at, now);
+                    Report::of_patroni(&state, question, asked)
                         .map_err(|why| CheckOutcome::Unexpected(why.to_string().into()))
                 });
                 let puzzle = report
@@ -149,9 +155,23 @@ impl Databases {
         let Some(server) = self.servers.get_mut(&key) else {
             return;
         };
-        let Some(report) = report else {
+        let Some(mut report) = report else {
             return self.withdraw(key, now);
         };
+        if !self.settings.logs_in() {
+            server.failure = None;
+        }
+        // A Patroni that has just restarted does not know yet that it holds the lock. Its last claim cannot outlast the lock, and
+        // another holder ends it with a later timeline.
+        let has_valid_claim = (server.patroni_report.as_ref())
+            .is_some_and(|last| last.said.is_claim() && now < last.said.usable_until());
+        if report.lacks_lock && has_valid_claim {
+            return;
+        }
+        self.tells_streaming |= report.facts.is_streaming;
+        if self.tells_streaming {
+            report.facts.is_linked = report.facts.is_streaming;
+        }
         server.patroni_report = Some(report.clone());
         // A claim that has ended does not wait for SQL.
         let resigns = server.leads(now) && !report.said.is_claim();
@@ -170,7 +190,7 @@ impl Databases {
         let leader = snapshot.view.leader_at(now).map(|leader| leader.member);
         let rest = || self.servers.values().filter(|other| !other.is_same(&server));
         let primary = rest().find(|other| leader.is_some() && self.member(other) == leader);
-        let others = Others {
+        let mut others = Others {
             all: rest().filter_map(Server::current).collect(),
             primary: primary.and_then(Server::current),
         };
@@ -180,34 +200,25 @@ impl Databases {
         {
             report.lead();
         }
-        // Without epochs, the claim of a silent primary would be in conflict with that of its successor. Writes wait for its end.
-        let awaits_turn = report.said.is_claim()
-            && report.said.epoch.is_none()
-            && !self.leadership.settings.registry
-            && server.past.disputes.is_empty()
-            && rest().any(|other| other.is_gone() && other.leads(now));
         match (server.report.as_ref()).filter(|before| before.facts.instance == report.facts.instance) {
             Some(before) => report.keep_later_timeline(before),
-            None => {
-                (server.link, server.may_lead) = (Link::Unknown, false);
-                server.past.forget_replication();
-            }
+            None => server.link = Link::Unknown,
         }
-        if !report.is_primary {
-            (server.may_lead, server.behind) = (false, None);
-            server.has_followed |= report.facts.is_linked;
-            server.past.was_replica = true;
-            server.past.disputes.clear();
-        } else if leader.is_some() && self.member(&server) == leader {
-            server.has_followed = false;
+        if let Some(process) = report.process() {
+            server.has_restarted |=
+                (server.process.as_ref()).is_some_and(|before| process.is_successor_of(before));
+            server.process = Some(process);
         }
+        // A replica has to be able to show that it follows a primary which does not lead yet.
+        let leader = others.primary;
+        others.primary = leader.or(others.all.iter().copied().find(|other| other.is_primary));
         server.connected_at = others.infer_timeline(&mut report, server.connected_at);
-        if !self.settings.has_patroni {
-            server.link = match (server.link, &server.report) {
-                (Link::Ahead, Some(before)) if others.stays_ahead(&report, before) => Link::Ahead,
-                (before, _) => others.link(&report, before),
-            };
-        }
+        others.primary = leader;
+        server.link = match (server.link, &server.report) {
+            (Link::Ahead, Some(before)) if others.stays_ahead(&report, before) => Link::Ahead,
+            _ if report.is_primary => Link::Unknown,
+            (before, _) => others.link(&report, before, self.settings.has_patroni),
+        };
         let source = others
             .primary
             .filter(|_| server.link == Link::Follows)
@@ -217,21 +228,14 @@ impl Databases {
         if matches!(server.link, Link::Detached | Link::Ahead) || report.said.role == Role::Candidate {
             report.said.role = Role::Reserved;
         }
-        if awaits_turn {
-            report.said.role = Role::Candidate;
-        }
         let has_gone_back =
             |before: &Report| before.is_primary && before.shares_history(&report) && !report.covers(before);
         if report.is_primary
             && !self.settings.has_patroni
+            && !self.is_excluded(&server)
             && server.report.as_ref().is_some_and(has_gone_back)
         {
             self.detach_replicas_ahead_of(&report, now);
-        }
-        if server.steps_down_with(&report) {
-            for other in self.servers.values_mut() {
-                other.past.disputes.remove(&key);
-            }
         }
         server.news = Some(report.said.clone());
         server.report = Some(report);
@@ -310,16 +314,6 @@ impl Databases {
 }
 
 impl Server {
-    /// True if its next report shows that somebody has demoted it. A server that is merely read-only after a restart may have crashed.
-    fn steps_down_with(&self, report: &Report) -> bool {
-        let has_kept_running = self.report.as_ref().is_some_and(|before| {
-            before.is_primary
-                && before.said.role != Role::Reserved
-                && before.facts.instance == report.facts.instance
-        });
-        !report.is_primary && (has_kept_running || report.facts.is_linked)
-    }
-
     /// Gives up the kept connection in a `smart` shutdown. A primary goes on serving its other sessions, so it is not down yet.
     fn mind_shutdown<T>(&mut self, answer: Result<T, Failure>, sent_at: Moment) -> Result<T, Failure> {
         let is_smart = match (self.shutdown, &answer) {

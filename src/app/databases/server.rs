@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_core::group::observation::{Member, Observation, ObservationSource, Role};
+use bellwether_core::group::succession::Standing;
 use bellwether_core::status::SourceTrouble;
 
-use super::past::Past;
 use super::remedy::Succession;
-use super::report::Report;
+use super::report::{Process, Report};
 use super::topology::{Link, remedy_for_detached};
 use crate::leaders::not_understood;
 use bellwether_cluster::group::MemberCondition;
@@ -99,26 +99,22 @@ pub(super) struct Server {
     /// Reason why Patroni is not understood.
     pub(super) puzzle: Option<String>,
     pub(super) link: Link,
-    /// True once no replica has been ahead of it as a primary.
-    pub(super) may_lead: bool,
-    /// The member because of which it may not lead.
-    pub(super) behind: Option<Behind>,
-    /// True if it has replicated from another member since it last led. If it then becomes a primary, it has been promoted.
-    pub(super) has_followed: bool,
-    pub(super) past: Past,
+    pub(super) replica_ahead: Option<ReplicaAhead>,
+    /// The process that gave the last answer, and whether the group has yet to learn that it is a new one.
+    pub(super) process: Option<Process>,
+    pub(super) has_restarted: bool,
     /// Observation that the group has yet to get, and whether its applications were unreachable at that time.
     pub(super) news: Option<Observation>,
     pub(super) is_unreachable: bool,
 }
 
-/// The member because of which a primary may not lead, by its address.
+/// A replica that has data which a primary lacks.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Behind {
-    /// A replica that has more data.
-    Replica(String),
-    /// The primary that has taken its place. This lasts until the server is no primary any more, so that it does not get the
-    /// writes back when the successor fails or steps down.
-    Successor(String),
+pub(super) enum ReplicaAhead {
+    /// The replica was probed after the primary, which may have made those writes in between.
+    Possibly,
+    /// With the address of the replica.
+    At(String),
 }
 
 /// A shutdown of PostgreSQL. Only a `smart` one goes on serving its sessions.
@@ -154,10 +150,9 @@ impl Server {
             failure: None,
             puzzle: None,
             link: Link::Unknown,
-            may_lead: false,
-            behind: None,
-            has_followed: false,
-            past: Past::default(),
+            replica_ahead: None,
+            process: None,
+            has_restarted: false,
             news: None,
             is_unreachable: false,
         }
@@ -166,8 +161,7 @@ impl Server {
     /// The same server for other settings, under which it has yet to be probed.
     pub(super) fn renewed(self) -> Self {
         Self {
-            has_followed: self.has_followed,
-            past: self.past,
+            process: self.process,
             ..Self::new(self.location, self.stretch)
         }
     }
@@ -213,19 +207,6 @@ impl Server {
         self.report.as_ref().filter(|_| !self.is_gone())
     }
 
-    /// True if it is a primary that could get the writes, which one with a known successor cannot.
-    pub(super) fn is_contender(&self) -> bool {
-        self.current().is_some_and(|report| report.is_primary) && !self.is_replaced()
-    }
-
-    pub(super) fn answers_as_primary(&self) -> bool {
-        self.is_contender() && self.failure.is_none()
-    }
-
-    pub(super) const fn is_replaced(&self) -> bool {
-        matches!(self.behind, Some(Behind::Successor(_)))
-    }
-
     /// True if it is silent rather than down.
     pub(super) fn is_silent(&self) -> bool {
         (self.failure.as_ref()).is_some_and(|(failure, _)| failure.kind == FailureKind::Silent)
@@ -259,15 +240,15 @@ impl Server {
         self.report.as_ref().is_some_and(|report| report.said.is_claim())
     }
 
-    /// Time at which it was last seen not to lead: as a replica, as a replaced primary, or as a server that is down.
-    pub(super) fn follows_at(&self) -> Option<Moment> {
+    /// Time at which it was last seen not to lead: as a replica, as an excluded primary, or as a server that is down.
+    pub(super) fn follows_at(&self, is_excluded: bool) -> Option<Moment> {
         if let Some((failure, _)) = &self.failure {
             return self.turn.sent_at.filter(|_| failure.kind == FailureKind::Down);
         }
         let report = self
             .report
             .as_ref()
-            .filter(|report| !report.is_primary || self.is_replaced())?;
+            .filter(|report| !report.is_primary || is_excluded)?;
         Some(report.said.sent_at)
     }
 
@@ -281,7 +262,7 @@ impl Server {
                 MemberCondition::Silent
             }
             Some(_) if !has_patroni => MemberCondition::Fails,
-            None if self.behind.is_some() => MemberCondition::Behind,
+            None if matches!(self.replica_ahead, Some(ReplicaAhead::At(_))) => MemberCondition::Behind,
             _ => MemberCondition::Answers,
         }
     }
@@ -301,9 +282,9 @@ impl Server {
         if let Some(report) = &mut self.report {
             report.said = said.clone();
             report.facts.instance = None;
+            report.is_withdrawn = true;
         }
-        (self.connected_at, self.may_lead) = (None, false);
-        self.past.forget_replication();
+        self.connected_at = None;
         self.news = Some(said);
     }
 
@@ -322,7 +303,9 @@ impl Server {
         &self,
         engine: Engine,
         succession: Succession,
+        standing: Standing,
         absent_rival: Option<&Self>,
+        exclusion: Option<(&str, &'static str)>,
     ) -> Option<SourceTrouble> {
         let name = || self.location.to_string();
         if let Some((failure, _)) = &self.failure {
@@ -333,7 +316,7 @@ impl Server {
             // A primary that is only silent may still be taking writes, and may just be misconfigured here.
             let is_known = failure.kind == FailureKind::Down || matches!(succession, Succession::Settled);
             let remedy = succession
-                .remedy(self.past.term, engine)
+                .remedy(standing, engine)
                 .filter(|_| may_have_led && is_known)
                 .unwrap_or(failure.remedy);
             return Some(SourceTrouble::new(&name(), &failure.what, remedy));
@@ -350,23 +333,25 @@ impl Server {
                  and send writes here, run `bellwether leader CLUSTER accept-epoch`.",
             );
         }
+        if let Some((what, remedy)) = exclusion {
+            return trouble(what, remedy);
+        }
         let lacks = self
             .report
             .as_ref()
             .and_then(|report| report.facts.lacks.as_ref());
-        match (&self.puzzle, &self.behind, lacks) {
+        match (&self.puzzle, &self.replica_ahead, lacks) {
             (Some(why), ..) => Some(not_understood(&name(), why)),
             _ if self.patroni_misses > 1 => trouble(
                 "has a Patroni agent that does not respond",
                 "Check that Patroni is running on that host, and that its API can be reached.",
             ),
-            (_, Some(Behind::Successor(other)), _) => trouble(
-                &format!("is a former primary that still accepts writes: {other} has replaced it"),
-                "Stop this server or make it read-only, save any writes that only it has, and \
-                 rebuild it as a replica. It gets no traffic until then. Only if \
-                 its successor is lost for good, run `bellwether leader CLUSTER accept-epoch` to give up that server's data.",
+            _ if (self.patroni_report.as_ref()).is_some_and(|report| report.lacks_lock) => trouble(
+                "accepts writes, but is not the leader: it does not hold Patroni's lock",
+                "Patroni normally makes such a server a replica again. If it does not, check whether it is paused, and look at its \
+                 log. Do not promote a member of a Patroni cluster by hand.",
             ),
-            (_, Some(Behind::Replica(other)), _) => trouble(
+            (_, Some(ReplicaAhead::At(other)), _) => trouble(
                 &format!(
                     "is behind a replica: {other} has data that this server lacks, so this server may be a former primary"
                 ),

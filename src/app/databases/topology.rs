@@ -1,10 +1,8 @@
 //! What the report of a replica means beside those of the other members.
 
-use std::cmp::Ordering;
-
 use bellwether_core::Moment;
 use bellwether_core::group::Position;
-use bellwether_core::group::observation::{Observation, Role};
+use bellwether_core::group::observation::Role;
 
 use super::report::Report;
 use bellwether_cluster::group::database::Engine;
@@ -51,14 +49,16 @@ impl Others<'_> {
         replica.facts.is_linked && primary.facts.senders > linked && !self.all.iter().any(is_rival)
     }
 
-    /// Relates a replica to the primary. `before` is the last such result for the same running server.
-    pub(super) fn link(&self, replica: &Report, before: Link) -> Link {
+    /// Relates a replica to the primary. `before` is the last such result for the same running server. Patroni points its
+    /// replicas at the leader, and reports their timelines late, so there it is enough that they stream.
+    pub(super) fn link(&self, replica: &Report, before: Link, has_patroni: bool) -> Link {
         let primary = self
             .primary
             .filter(|primary| primary.said.cluster_id == replica.said.cluster_id);
         match (primary, before) {
             _ if !replica.is_replica() => Link::Unknown,
             (Some(primary), _) if replica.has_inherited_more_than(primary) => Link::Detached,
+            (Some(_), _) if has_patroni && replica.facts.is_linked => Link::Follows,
             (Some(primary), _) if self.follows(replica, primary) => Link::Follows,
             // The replica may be the first to notice that the primary has crashed.
             (Some(_), Link::Follows) if !replica.facts.is_linked => Link::LostAt(replica.said.received_at),
@@ -90,6 +90,17 @@ impl Others<'_> {
             && chain
                 .take_while(|one| one.facts.is_linked)
                 .any(|one| one.facts.source_id == primary.facts.server_id)
+    }
+
+    /// True if a server is a primary whose data a replica is known to share.
+    pub(super) fn is_source(&self, server: &Report, replica: &Report) -> bool {
+        // Two primaries of PostgreSQL can be on one timeline, and then only one of them has replicas.
+        let has_replicas = server.said.epoch.is_none() || server.facts.senders > 0;
+        server.is_primary
+            && has_replicas
+            && server.said.cluster_id == replica.said.cluster_id
+            && self.follows(replica, server)
+            && !replica.has_inherited_more_than(server)
     }
 
     /// True if a replica has data that a primary lacks. What it has of a timeline that the primary has left does not count.
@@ -148,14 +159,6 @@ pub(super) const fn remedy_for_detached(engine: Engine) -> &'static str {
              It gets no reads until it follows the primary."
         }
     }
-}
-
-/// Compares the number of members in the cluster of a primary with that of the largest other cluster that has a primary.
-pub(super) fn compare_with_other_clusters(primary: &Observation, all: &[&Report]) -> Ordering {
-    let all = || all.iter().map(|report| &report.said);
-    let size = |one: &Observation| all().filter(|other| other.cluster_id == one.cluster_id).count();
-    let rivals = all().filter(|other| other.is_claim() && other.cluster_id != primary.cluster_id);
-    Some(size(primary)).cmp(&rivals.map(size).max())
 }
 
 /// True for the writable one of two MySQL servers that replicate from each other.

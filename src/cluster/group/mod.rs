@@ -38,7 +38,8 @@ use bellwether_core::budget::{self, Spent};
 use bellwether_core::group::consistency::{ReadFrom, ReadPolicy, Strong};
 use bellwether_core::group::hold::HoldLimits;
 use bellwether_core::group::position::PositionType;
-use bellwether_core::group::{GroupEvent, GroupSettings, ObservationSource};
+use bellwether_core::group::succession::DatabaseFacts;
+use bellwether_core::group::{GroupEvent, GroupSettings, Observation, ObservationSource};
 use http::HeaderName;
 
 pub use self::shared::{FALLBACK_WINDOW, FastPolling, Group, GroupSnapshot, MemberCondition, Replicated};
@@ -86,6 +87,14 @@ impl Leadership {
     /// the keeper of the group ([`Group::take_effects`]).
     pub fn apply(&self, event: GroupEvent, now: Moment) {
         let effects = self.group.step(&self.settings, event, now);
+        self.update_queue(now);
+        self.group.queue_effects(effects);
+    }
+
+    /// Like [`apply`](Self::apply), for the probes of databases.
+    #[doc(hidden)]
+    pub fn observe_databases(&self, reports: Vec<(Observation, DatabaseFacts)>, now: Moment) {
+        let effects = self.group.observe_databases(&self.settings, reports, now);
         self.update_queue(now);
         self.group.queue_effects(effects);
     }

@@ -11,6 +11,7 @@ use bellwether_core::budget::Budget;
 use bellwether_core::group::observation::{Member, Observation};
 use bellwether_core::group::state::Durable;
 use bellwether_core::group::state::tenure::RegistryCount;
+use bellwether_core::group::succession::DatabaseFacts;
 use bellwether_core::group::writing_reads::WritingReads;
 use bellwether_core::group::{
     self, Effect, Epoch, GroupEvent, GroupSettings, GroupState, Leader, LeaderKnowledge, Lineage, Position,
@@ -189,7 +190,8 @@ impl Group {
         self.lacks_positions.store(lacks, Ordering::Relaxed);
     }
 
-    /// Lets the primaries lead that are [behind](MemberCondition::Behind). False if there is none.
+    /// Notes that an operator accepts the primaries that are [behind](MemberCondition::Behind). False if there is none. What lets
+    /// them lead is [`GroupEvent::AcceptEpoch`].
     pub fn accept_behind(&self) -> bool {
         let has_one =
             (self.snapshot().members.iter()).any(|member| member.condition == MemberCondition::Behind);
@@ -412,6 +414,24 @@ impl Group {
         let effects = state.core.step(settings, event, now);
         self.publish(&state, is_news);
         effects
+    }
+
+    pub(super) fn observe_databases(
+        &self,
+        settings: &GroupSettings,
+        reports: Vec<(Observation, DatabaseFacts)>,
+        now: Moment,
+    ) -> Vec<Effect> {
+        let mut state = self.state.lock();
+        let effects = state.core.observe_databases(settings, reports, now);
+        self.publish(&state, true);
+        effects
+    }
+
+    /// Applies [`GroupState::set_lists_one_server`].
+    #[doc(hidden)]
+    pub fn set_lists_one_server(&self, lists_one: bool) {
+        self.state.lock().core.set_lists_one_server(lists_one);
     }
 
     /// Applies [`GroupState::adopt_cluster`]. True if the group now follows another cluster.

@@ -34,6 +34,8 @@ pub mod routing;
 pub mod set;
 pub mod staleness;
 pub mod state;
+#[doc(hidden)]
+pub mod succession;
 pub mod token;
 pub mod view;
 pub mod writing_reads;

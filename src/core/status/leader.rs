@@ -65,8 +65,8 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
             .command(&["leader", name, "resume"]),
         GroupPhase::NoLeader if leader.has_stale_claim => new("no_leader", format!("{name} has no leader"))
             .you(format!(
-                "A member claims to be the leader, but it reports an outdated epoch or belongs \
-                to another cluster. {accept} Otherwise, wait for an election."
+                "A member claims to be the leader, but it reports an outdated epoch, may lack writes of the last leader, or belongs \
+                to another cluster. {accept} Otherwise, bring the last leader back, or wait for an election."
             )),
         GroupPhase::NoLeader | GroupPhase::LeaderUnreachable => {
             new("no_leader", format!("{name} has no leader")).you(

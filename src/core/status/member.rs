@@ -164,11 +164,14 @@ impl<'a> GroupReview<'a> {
             return Some(Trouble::Silent(age));
         }
         let report = report?;
-        if leader.member == member || known.role == Role::Reserved {
+        if leader.member == member {
             return None;
         }
         if known.stale_claimant {
             return Some(Trouble::ClaimsToLead);
+        }
+        if known.role == Role::Reserved {
+            return None;
         }
         // Only the time up to its report is evidence.
         let lasted = |mark: &Option<(_, Moment)>| {
@@ -247,9 +250,9 @@ impl<'a> GroupReview<'a> {
                     None => "This member has never reported its role.".to_owned(),
                 })
                 .you("Check that the member, and its agent if it has one, is running and can be reached from this machine."),
-            Trouble::ClaimsToLead => new("stale_leader", "still claims to be the leader")
-                .why("Another member is the leader now. This one may have the only copy of the last writes from before the \
-                    proxy noticed the change, and of any that bypass the proxy.")
+            Trouble::ClaimsToLead => new("stale_leader", "claims to be the leader")
+                .why("Another member is the leader. If this one is a former leader, it may have the only copy of its last writes, \
+                    and of any that bypass the proxy.")
                 .you("Stop this member, and save any writes that only it has before you make it a replica of the current leader."),
             Trouble::Stopped(time) => new("replica_stopped", "has stopped replicating")
                 .why(format!("This replica is missing writes from the leader, and its replication \

@@ -38,12 +38,8 @@ async fn accept(proxy: &Proxy) {
 
 #[tokio::test]
 async fn a_crash_does_not_settle_a_conflict_but_a_demotion_does() {
-    let ([mut old, mut new], site) = diverged().await;
-    old.kill();
+    let ([old, mut new], site) = diverged().await;
     let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
-    writes_go_to(&proxy, "b").await;
-    explains(&proxy, "only as a replica").await;
-    old.start_again().await;
     phase_is(&proxy, "conflict").await;
 
     new.kill();
@@ -111,30 +107,50 @@ async fn stopping_a_promoted_replica_returns_the_writes_only_if_it_has_none_of_i
 }
 
 #[tokio::test]
-async fn keep_current_keeps_its_leader_but_does_not_fail_over_to_the_rival() {
-    let ([mut a, b], site) = diverged().await;
-    a.kill();
-    let proxy = proxy(&site.config(EVENTUAL, "preset: redis, on_conflict: keep_current")).await;
-    writes_go_to(&proxy, "b").await;
-    a.start_again().await;
-    asked_again(&proxy).await;
-    writes_go_to(&proxy, "b").await;
-    drop(b);
-    stays_in_conflict(&proxy).await;
+async fn keep_current_keeps_its_leader_beside_a_promoted_replica_and_does_not_fail_over_to_that() {
+    let ([primary, replica], [a, b]) = pair().await;
+    let site = Site::new(&[("a", a), ("b", b)]);
+    let proxy = proxy(&site.config(EVENTUAL, &format!("{REDIS}, on_conflict: keep_current"))).await;
+    reads_go_to(&proxy, "/", "b").await;
+    replica.ask(&["replicaof", "no", "one"]);
+    explains(&proxy, "is not the leader").await;
+    writes_go_to(&proxy, "a").await;
+    drop(primary);
+    explains(&proxy, "is down").await;
+    write(&proxy, "").await.is_refusal(503, "no_leader");
 }
 
 #[tokio::test]
-async fn a_crashed_leader_is_no_former_primary_unless_a_replica_was_promoted() {
-    let ([mut old, mut new], site) = diverged().await;
-    old.kill();
+async fn servers_that_take_turns_on_shared_storage_each_get_the_writes() {
+    let ([mut a, mut b], site) = diverged().await;
+    a.kill();
     let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
     writes_go_to(&proxy, "b").await;
-    new.kill();
+    explains(&proxy, "only as a replica").await;
+    b.kill();
     phase_is(&proxy, "no_leader").await;
+    a.start_again().await;
+    writes_go_to(&proxy, "a").await;
+    a.kill();
+    phase_is(&proxy, "no_leader").await;
+    b.start_again().await;
+    writes_go_to(&proxy, "b").await;
+}
+
+#[tokio::test]
+async fn an_empty_redis_does_not_succeed_a_primary_that_has_never_had_a_replica() {
+    let (a, b) = (free(), free());
+    let mut old = Redis::at(a).await;
+    old.ask(&["set", "a", "1"]);
+    let proxy = proxy(&Site::new(&[("a", a), ("b", b)]).config(EVENTUAL, REDIS)).await;
+    writes_go_to(&proxy, "a").await;
+    old.kill();
+    phase_is(&proxy, "no_leader").await;
+    let _empty = Redis::at(b).await;
+    explains(&proxy, "nobody has promoted it").await;
+    write(&proxy, "").await.is_refusal(503, "no_leader");
     old.start_again().await;
     writes_go_to(&proxy, "a").await;
-    new.start_again().await;
-    phase_is(&proxy, "conflict").await;
 }
 
 #[tokio::test]

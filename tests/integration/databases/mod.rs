@@ -3,6 +3,7 @@
 mod conflicts;
 mod doubts;
 mod instances;
+mod maintenance;
 mod mysql;
 mod outages;
 mod patroni;

@@ -180,10 +180,11 @@ async fn a_former_primary_that_returns_writable_gets_no_writes_even_when_its_suc
     replica.kill();
     explains(&witness, "is down").await;
     asked_again(&witness).await;
-    write(&witness, "").await.is_refusal(503, "no_leader");
-    for proxy in [&newcomer, &strict] {
-        super::conflicts::stays_in_conflict(proxy).await;
+    phase_is(&strict, "no_leader").await;
+    for proxy in [&witness, &strict] {
+        write(proxy, "").await.is_refusal(503, "no_leader");
     }
+    super::conflicts::stays_in_conflict(&newcomer).await;
 
     // Making the successor a replica of the former primary hands the lead back.
     primary.ask(&["config", "set", "repl-diskless-sync", "no"]);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{EVENTUAL, Site, reads_go_to};
+use super::{EVENTUAL, Site, explains, reads_go_to};
 use crate::support::client::get;
 use crate::support::eventually_async;
 use crate::support::group::{group, write};
@@ -19,12 +19,19 @@ fn agent(address: SocketAddr, mut state: Value) -> (Upstream, Arc<Mutex<Value>>)
     let state = Arc::new(Mutex::new(state));
     let shared = Arc::clone(&state);
     let upstream = Upstream::on(TcpListener::bind(address).unwrap(), move |mut peer| {
-        let body = shared.lock().to_string();
+        let state = shared.lock().clone();
         async move {
-            match peer.request().await? {
-                Some(request) => peer.answer(&request, 200, "", body.as_bytes()).await,
-                None => Ok(()),
-            }
+            let Some(request) = peer.request().await? else {
+                return Ok(());
+            };
+            // The test says in `lacks_lock` and `ttl` what only the other resources of the API tell.
+            let (status, body) = match &*request.target {
+                "/leader" if state["role"] != "primary" || state["lacks_lock"] == true => (503, state),
+                "/config" => (200, json!({ "ttl": state["ttl"] })),
+                _ => (200, state),
+            };
+            peer.answer(&request, status, "", body.to_string().as_bytes())
+                .await
         }
     });
     (upstream, state)
@@ -88,7 +95,7 @@ async fn sql_gives_the_position_and_patroni_the_role() {
     .await;
     assert_eq!(write(&proxy, "").await.text(), "a");
     patroni.stopped().await;
-    super::explains(&proxy, "no other member could have taken over").await;
+    explains(&proxy, "no other member could have taken over").await;
     assert_eq!(write(&proxy, "").await.text(), "a");
 }
 
@@ -123,4 +130,83 @@ async fn readiness_waits_for_patroni_although_its_database_has_answered() {
         group(&proxy).await["leader"]["endpoint"],
         server.address().to_string()
     );
+}
+
+/// A primary and a replica that streams, with the settings for their Patroni.
+fn cluster(ttl: Option<u64>) -> ([(Upstream, Arc<Mutex<Value>>); 2], Site, String) {
+    let primary = json!({ "role": "primary", "timeline": 1, "xlog": { "location": 9 }, "ttl": ttl });
+    let a = agent(([127, 0, 0, 1], 0).into(), primary);
+    let port = a.0.address().port();
+    let replica = json!({ "role": "replica", "timeline": 1, "xlog": { "replayed_location": 9 }, "replication_state": "streaming" });
+    let b = agent(([127, 0, 0, 2], port).into(), replica);
+    let site = Site::new(&[("a", a.0.address()), ("b", b.0.address())]);
+    (
+        [a, b],
+        site,
+        format!("preset: patroni, hold: 1s, http: {{ port: {port} }}"),
+    )
+}
+
+#[tokio::test]
+async fn a_promoted_member_gets_writes_only_with_the_lock() {
+    let ([(_a, primary), (_b, replica)], site, leader) = cluster(None);
+    let proxy = proxy(&site.config(EVENTUAL, &leader)).await;
+    reads_go_to(&proxy, "/", "b").await;
+    *replica.lock() = json!({ "state": "running", "role": "primary", "timeline": 2, "lacks_lock": true });
+    explains(&proxy, "does not hold Patroni's lock").await;
+    assert_eq!(write(&proxy, "").await.text(), "a");
+    assert_eq!(get(proxy.web(), "/").await.text(), "a");
+    primary.lock()["lacks_lock"] = true.into();
+    super::asked_again(&proxy).await;
+    assert_eq!(
+        write(&proxy, "").await.text(),
+        "a",
+        "its Patroni may have restarted"
+    );
+    replica.lock()["lacks_lock"] = false.into();
+    eventually_async("the holder gets the writes", || async {
+        write(&proxy, "").await.text() == "b"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_replica_that_has_stopped_streaming_gets_no_reads() {
+    let ([_primary, (_b, replica)], site, leader) = cluster(None);
+    let proxy = proxy(&site.config(EVENTUAL, &leader)).await;
+    reads_go_to(&proxy, "/", "b").await;
+    replica.lock()["replication_state"] = Value::Null;
+    reads_go_to(&proxy, "/", "a").await;
+    explains(&proxy, "does not follow").await;
+}
+
+#[tokio::test]
+async fn max_age_follows_the_ttl_unless_it_is_set() {
+    let (_agents, site, leader) = cluster(Some(20));
+    let (adaptive, explicit) = (
+        proxy(&site.config(EVENTUAL, &leader)).await,
+        proxy(&site.config(EVENTUAL, &format!("{leader}, max_age: 25s"))).await,
+    );
+    let expires_in = async |proxy| group(proxy).await["leader"]["usable_seconds"].as_f64();
+    eventually_async("the ttl counts", || async {
+        expires_in(&adaptive).await.is_some_and(|seconds| seconds <= 15.0)
+    })
+    .await;
+    explains(&explicit, "shorter than `leader.max_age`").await;
+    assert!(expires_in(&explicit).await > Some(15.0));
+}
+
+#[tokio::test]
+async fn without_a_user_the_port_of_the_database_shows_that_it_has_crashed_with_its_patroni() {
+    let ([(a, _), (b, _)], _, leader) = cluster(None);
+    let database = Upstream::echo();
+    let site = Site::new(&[("a", database.address()), ("b", b.address())]);
+    let proxy = proxy(&site.config(EVENTUAL, &leader)).await;
+    assert_eq!(write(&proxy, "").await.text(), "a");
+    a.stopped().await;
+    explains(&proxy, "Patroni agent that does not respond").await;
+    assert_eq!(write(&proxy, "").await.text(), "a");
+    database.stopped().await;
+    explains(&proxy, "is down").await;
+    write(&proxy, "").await.is_refusal(503, "no_leader");
 }

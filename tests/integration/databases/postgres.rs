@@ -205,8 +205,9 @@ async fn trouble_with_the_login_is_named_and_a_full_server_keeps_its_role() {
 
 #[tokio::test]
 async fn the_primary_of_another_cluster_gets_no_write_for_being_listed_first() {
-    let stranger = Postgres::start(None).await;
+    // A primary that has started well after another one would get nothing for having a replica.
     let primary = Postgres::start(None).await;
+    let stranger = Postgres::start(None).await;
     stranger.sql(CREATE);
     primary.sql(CREATE);
     let replica = primary.replica().await;

@@ -344,7 +344,10 @@ async fn a_secret_in_a_closed_path_is_shown_in_no_spelling() {
         );
         // The origin of a route names a temporary folder, whose random name may contain any two letters.
         let routes = proxy.admin_get("/api/v1/routes").await.text();
-        let shown: String = routes.lines().filter(|line| !line.contains("\"origin\"")).collect();
+        let shown: String = routes
+            .lines()
+            .filter(|line| !line.contains("\"origin\""))
+            .collect();
         assert!(shown.contains("/hook/") && !shown.contains("Zq"), "{routes}");
     }
 }

@@ -97,6 +97,14 @@ impl Postgres {
         self.sql("select pg_reload_conf()");
     }
 
+    /// Stops another server, and restarts this one at its address.
+    pub(crate) async fn take_place_of(&mut self, other: &mut Self) {
+        other.stop();
+        self.stop();
+        self.port = other.port;
+        self.start_again().await;
+    }
+
     pub(crate) fn address(&self) -> std::net::SocketAddr {
         ([127, 0, 0, 1], self.port).into()
     }

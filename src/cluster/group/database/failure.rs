@@ -80,7 +80,8 @@ impl Failure {
         )
     }
 
-    pub(super) fn down(detail: impl Display) -> Self {
+    #[doc(hidden)]
+    pub fn down(detail: impl Display) -> Self {
         let remedy = "Start the database, or wait until it has started. It gets no traffic until then.";
         Self::new(FailureKind::Down, "is down", detail, remedy)
     }

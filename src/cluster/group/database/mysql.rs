@@ -9,7 +9,7 @@ use super::{DatabaseSettings, Failure, FailureKind, gtid};
 use bellwether_net::Io;
 
 const SERVER: &str = "SELECT @@read_only AS read_only, @@server_id AS id, @@max_connections AS most";
-const CONNECTED: &str = "SHOW GLOBAL STATUS LIKE 'Threads_connected'";
+const STATUS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_connected', 'Uptime')";
 const OF_MARIADB: &str = ", @@innodb_read_only AS engine_read_only, @@log_bin AS has_gtids, \
     @@gtid_binlog_pos AS written, @@gtid_slave_pos AS applied";
 const OF_MYSQL: &str = ", @@innodb_read_only AS engine_read_only, @@gtid_mode AS has_gtids, \
@@ -23,8 +23,8 @@ pub(super) struct Client {
     more: &'static str,
     /// Channels of the last answer, and whether the server was writable then.
     last: Option<(Vec<Row>, bool)>,
-    /// Number of connections as of the last whole question.
-    connected: Option<u64>,
+    /// Status variables as of the last whole question.
+    status: Vec<Row>,
 }
 
 impl Client {
@@ -50,7 +50,7 @@ impl Client {
             show_channels,
             more: if is_mariadb { OF_MARIADB } else { OF_MYSQL },
             last: None,
-            connected: None,
+            status: Vec::new(),
         })
     }
 
@@ -63,11 +63,9 @@ impl Client {
             }
         }
         let channels = self.wire.query(self.show_channels).await?;
-        self.connected = match self.wire.query(CONNECTED).await {
-            Err(failure) if failure.kind == FailureKind::Rejected => None,
-            rows => rows?
-                .first()
-                .and_then(|row| column(row, &["Value"])?.parse().ok()),
+        self.status = match self.wire.query(STATUS).await {
+            Err(failure) if failure.kind == FailureKind::Rejected => Vec::new(),
+            rows => rows?,
         };
         let server = self.server().await?;
         Ok(self.answer(&server, channels))
@@ -76,9 +74,18 @@ impl Client {
     fn answer(&mut self, server: &Row, channels: Vec<Row>) -> Value {
         let mut answer = read(server, &channels);
         let most = column(server, &["most"]).and_then(|most| most.parse::<u64>().ok());
-        answer["is_full"] = (most.is_some() && self.connected >= most).into();
+        answer["is_full"] = (most.is_some() && self.variable("Threads_connected") >= most).into();
+        answer["uptime"] = self.variable("Uptime").into();
         self.last = Some((channels, is_writable(server)));
         answer
+    }
+
+    fn variable(&self, name: &str) -> Option<u64> {
+        let is_named =
+            |row: &&Row| column(row, &["Variable_name"]).is_some_and(|own| own.eq_ignore_ascii_case(name));
+        column(self.status.iter().find(is_named)?, &["Value"])?
+            .parse()
+            .ok()
     }
 
     async fn server(&mut self) -> Result<Row, Failure> {
@@ -153,6 +160,7 @@ fn read(server: &Row, channels: &[Row]) -> Value {
         "is_linked": !channels.is_empty() && channels.iter().all(runs),
         "is_writable": is_writable,
         "server_id": column(server, &["id"]),
+        "storage_id": column(server, &["uuid"]),
         "source_id": channels.first().and_then(|channel| column(channel, &["Master_Server_Id", "Source_Server_Id"])),
     })
 }

@@ -63,7 +63,8 @@ pub(super) const ALL: [&Part; 9] = [
     &Part {
         name: "its identity, which keeps unrelated clusters apart",
         sql: "json_build_object('cluster_id', (pg_control_system()).system_identifier::text,
-            'instance', (pg_control_system()).system_identifier || ' ' || extract(epoch from pg_postmaster_start_time()))",
+            'instance', (pg_control_system()).system_identifier || ' ' || extract(epoch from pg_postmaster_start_time()),
+            'uptime', greatest(0, extract(epoch from now() - pg_postmaster_start_time()))::bigint)",
     },
     &Part {
         name: "whether it has a free connection",

@@ -106,6 +106,8 @@ fn read(info: &str) -> Result<Value, Failure> {
         "role": role,
         "position": position,
         "instance": field("run_id"),
+        "has_keys": info.lines().any(|line| line.starts_with("db") && line.contains(":keys=")),
+        "uptime": number("uptime_in_seconds"),
         "timeline": field("master_replid"),
         "parent": field("master_replid2"),
         // The offset is that of the first byte after the fork, or -1.

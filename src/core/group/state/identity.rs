@@ -60,7 +60,7 @@ impl GroupState {
 }
 
 impl MemberEvidence {
-    fn cluster_id(&self) -> Option<&Arc<str>> {
+    pub(super) fn cluster_id(&self) -> Option<&Arc<str>> {
         self.said.iter().rev().find_map(|said| said.cluster_id.as_ref())
     }
 }

@@ -9,18 +9,18 @@
 //! The state is changed in place: it holds vectors that every probe touches, and its caller is the only owner, so passing
 //! it by value would gain nothing.
 //!
-//! The rules, by the names that comments use:
+//! Which member gets the writes is decided by the table in [`succession`](super::succession). The rules here say which
+//! claims count for it, and when the chosen member may be used. Comments call them by these names:
 //!
 //! - **Highest epoch.** Only claims to lead raise the highest epoch of their kind; reports of followers and candidates
-//!   do not. A claim without an epoch is below any with one. A member that claims less than the highest is a *stale
-//!   claimant* until there is a newer report about it.
+//!   do not, and a timeline does only once its server has been chosen. A claim without an epoch is below any with one. A
+//!   member that claims less than the highest is a *stale claimant* until there is a newer report about it.
 //! - **Deposition.** A higher claim deposes the leader at once, without waiting for the leader's own report.
-//! - **Conflict.** Two claims of the same epoch are a conflict, unless a registry decides. The caller can make it outlast
-//!   one of the claims ([`GroupState::set_disputed`]).
+//! - **Conflict.** Two claims of the same epoch are a conflict, unless a registry decides.
 //! - **Durability.** A higher epoch is durable before it is first acted on ([`Effect::Persist`],
 //!   [`GroupEvent::Persisted`]), and it is learned from authenticated tokens too. Nothing unauthenticated raises it.
 //! - **Regression.** If the registry or its leader goes back behind the highest epoch, or to another cluster, the group
-//!   is fenced until that is accepted.
+//!   is fenced until an operator accepts that, or all members agree on the leader.
 //! - **Silent registry.** A registry that does not respond deposes no leader before its grace is over, nor while its
 //!   leader may continue alone.
 //! - **Precedence.** A registry counts before a quorum's claim, and that before a member's own claim. A hint makes no
@@ -38,6 +38,7 @@
 //! that was accepted. Memory is bounded: one observation per member and source, one epoch per kind, [`Forks::MOST`]
 //! forks, [`Samples::MOST`](super::staleness::Samples::MOST) samples, [`HISTORY`] changes of leader.
 
+mod choice;
 mod identity;
 pub mod tenure;
 
@@ -52,7 +53,9 @@ use super::epoch::{Epoch, EpochGuarantee, EpochKind};
 use super::lineage::{Fork, Forks, Lineage};
 use super::observation::{Authority, Lag, Member, Observation, ObservationSource, Role};
 use super::position::Position;
+use super::set::Set;
 use super::staleness::Samples;
+use super::succession::{DatabaseFacts, Standing, Succession};
 use super::view::{GroupPhase, Leader, LeaderKnowledge, MemberView};
 
 /// Durability of an acknowledged write when the leader is lost.
@@ -225,7 +228,7 @@ pub enum Effect {
         /// Identity that the member reports.
         cluster_id: Arc<str>,
     },
-    /// A member lost data: its position went back on the same history.
+    /// A member lost data: its position went back on the same history, or it leads although it lacks writes of the last leader.
     PositionWentBack(Member),
     /// A fork between two histories was recorded.
     ForkRecorded(Fork),
@@ -368,6 +371,8 @@ struct MemberEvidence {
     refused: Option<Moment>,
     foreign: bool,
     is_disputed: bool,
+    /// See [`DatabaseFacts::is_managed`].
+    is_managed: bool,
 }
 
 /// A position and the time of its report.
@@ -399,11 +404,14 @@ struct Claim {
     authority: Authority,
     source: ObservationSource,
     until: Moment,
+    is_vouched_for: bool,
 }
 
 /// Conclusion from the evidence.
 enum LeaderFinding {
     Claim(Claim),
+    /// The claim of a promoted replica, beside a leader that has not been probed since.
+    Pending(Claim),
     Conflict,
     Nobody,
     Isolated,
@@ -415,6 +423,7 @@ pub struct GroupState {
     started: Moment,
     generation: u32,
     members: Vec<MemberEvidence>,
+    succession: Succession,
     /// Highest epochs, at most one of each kind.
     high: Vec<Epoch>,
     /// Time at which each of the highest epochs was learned.
@@ -455,6 +464,7 @@ impl GroupState {
             started: now,
             generation: 0,
             members: (0..members).map(|_| MemberEvidence::default()).collect(),
+            succession: Succession::new(members, now),
             high: Vec::new(),
             learned: Vec::new(),
             abandoned: Vec::new(),
@@ -484,11 +494,9 @@ impl GroupState {
     /// Processes an event. Returns its effects; without any, nothing is allocated.
     pub fn step(&mut self, settings: &GroupSettings, event: GroupEvent, now: Moment) -> Vec<Effect> {
         let mut effects = Vec::new();
-        if self.cluster_id.is_none() {
-            self.cluster_id.clone_from(&settings.cluster_id);
-        }
+        self.expect_cluster(settings);
         match event {
-            GroupEvent::Observed(said) => self.observe(settings, said, &mut effects),
+            GroupEvent::Observed(said) => self.observe(settings, said, None, &mut effects),
             GroupEvent::Vacant(source, sent_at) => {
                 if self.is_news(source, sent_at) {
                     self.vacate(source, None);
@@ -570,7 +578,10 @@ impl GroupState {
     #[must_use]
     pub fn view(&self) -> LeaderKnowledge {
         let each = self.members.iter().enumerate().map(|(place, known)| MemberView {
-            role: known.role(),
+            role: match self.is_shut_out(Member(place as u16)) {
+                true => Role::Reserved,
+                false => known.role(),
+            },
             stale_claimant: self.is_stale_claimant(Member(place as u16)),
             foreign: known.foreign,
             position: known
@@ -648,7 +659,13 @@ impl GroupState {
 
 /// Collection of evidence.
 impl GroupState {
-    fn observe(&mut self, settings: &GroupSettings, said: Observation, effects: &mut Vec<Effect>) {
+    fn observe(
+        &mut self,
+        settings: &GroupSettings,
+        said: Observation,
+        facts: Option<DatabaseFacts>,
+        effects: &mut Vec<Effect>,
+    ) {
         let place = said.member.index();
         if said.generation != self.generation || place >= self.members.len() {
             return;
@@ -658,7 +675,7 @@ impl GroupState {
             // An overtaken reply describes the past. The epoch in it was claimed all the same.
             if let Some(epoch) = said
                 .epoch
-                .filter(|_| said.is_claim() && !self.members[place].foreign)
+                .filter(|_| said.is_claim() && !self.members[place].foreign && self.is_vouched_for(&said))
             {
                 self.raise(epoch, said.received_at);
             }
@@ -668,6 +685,18 @@ impl GroupState {
         let names_one = said.is_claim() && !said.is_own();
         if names_one && !self.is_news(said.source, said.sent_at) {
             return;
+        }
+        if said.is_own() {
+            self.members[place].is_managed = facts.as_ref().is_some_and(|facts| facts.is_managed);
+            let is_managed = settings.registry || self.is_vouched_for(&said);
+            let is_new_primary = self.succession.hear(&said, facts, is_managed);
+            // The leader's next report tells a switchover from a second primary.
+            if let Some(leader) = self
+                .leader
+                .filter(|leader| is_new_primary && leader.member != said.member)
+            {
+                effects.push(Effect::Probe(leader.member));
+            }
         }
         if !self.belongs(&said, effects) {
             return;
@@ -723,8 +752,8 @@ impl GroupState {
             return true;
         };
         let Some(ours) = &self.cluster_id else {
-            // Only a claim to lead sets the identity of the cluster; a stray endpoint that responds first must not.
-            if said.is_claim() {
+            // A stray endpoint that responds first must not set the identity of the cluster.
+            if said.is_claim() && self.is_vouched_for(said) {
                 self.cluster_id = Some(theirs.clone());
                 self.unsaved = true;
             }
@@ -741,6 +770,7 @@ impl GroupState {
                 foreign: true,
                 said: std::mem::take(&mut known.said),
                 named: known.named,
+                is_managed: known.is_managed,
                 ..MemberEvidence::default()
             };
             // Reports of registries about the member still count; its own are no evidence in this group.
@@ -772,9 +802,8 @@ impl GroupState {
             }
             return;
         }
-        let raised = said
-            .epoch
-            .is_some_and(|epoch| self.raise(epoch, said.received_at));
+        let raised = self.is_vouched_for(said)
+            && (said.epoch).is_some_and(|epoch| self.raise(epoch, said.received_at));
         if let Some(leader) = self.leader
             && raised
             && leader.member != said.member
@@ -903,6 +932,7 @@ impl GroupState {
     }
 
     fn change_members(&mut self, generation: u32, before: &[Option<Member>]) {
+        self.succession.change_members(before);
         let mut old = std::mem::take(&mut self.members);
         let now_at = |member: Member| {
             let place = before.iter().position(|place| *place == Some(member));
@@ -963,6 +993,7 @@ impl GroupState {
             effects.push(Effect::Probe(member));
         }
         known.unreachable = known.unreachable.max(Some(at));
+        self.succession.miss(member);
     }
 
     fn reach(&mut self, member: Member, at: Moment) {
@@ -1021,6 +1052,7 @@ impl GroupState {
     fn decide(&mut self, settings: &GroupSettings, now: Moment, effects: &mut Vec<Effect>) {
         self.wake = Moment::FAR_FUTURE;
         let waited = self.waiting.take();
+        self.yield_to_members(settings, now, effects);
         self.look_for_regression(settings, now, effects);
         let finding = self.find(settings, now);
         let phase = match finding {
@@ -1031,6 +1063,15 @@ impl GroupState {
             LeaderFinding::Claim(_) | LeaderFinding::Conflict => {
                 self.keep_incumbent(settings, now);
                 GroupPhase::Conflict
+            }
+            LeaderFinding::Pending(claim) => {
+                self.waiting = Some(WaitingLeader {
+                    member: claim.member,
+                    epoch: claim.epoch,
+                    why: Doubt::EarlierClaim,
+                    until: self.leader.map(|leader| leader.usable_until),
+                });
+                GroupPhase::NoLeader
             }
             LeaderFinding::Nobody => GroupPhase::NoLeader,
             LeaderFinding::Isolated => GroupPhase::Isolated,
@@ -1056,7 +1097,7 @@ impl GroupState {
         }
     }
 
-    /// Leader by the evidence, whatever led before.
+    /// Leader by the evidence.
     fn find(&mut self, settings: &GroupSettings, now: Moment) -> LeaderFinding {
         let mut claims = self.claims(settings, now);
         for claim in &claims {
@@ -1072,7 +1113,7 @@ impl GroupState {
         }
         if let Some(best) = claims.iter().map(|claim| claim.authority).max() {
             claims.retain(|claim| claim.authority == best);
-            return resolve(settings.on_conflict, self.leader, &claims);
+            return self.choose(settings, &claims, now);
         }
         if settings.registry && !self.lost.is_empty() {
             return LeaderFinding::Isolated;
@@ -1123,6 +1164,7 @@ impl GroupState {
                         authority: said.authority,
                         source: said.source,
                         until,
+                        is_vouched_for: self.is_vouched_for(said),
                     });
                 }
             }
@@ -1175,6 +1217,7 @@ impl GroupState {
                 ..leader
             });
         } else {
+            self.take_identity_of(claim.member);
             let candidate = self.candidacy(settings, claim, now);
             let waits = |why, until| WaitingLeader {
                 member: candidate.member,
@@ -1193,6 +1236,10 @@ impl GroupState {
             }
             self.enthrone(claim, candidate.epoch, now, effects);
         }
+        if matches!(self.standing(claim.member), Standing::Excluded(_)) {
+            effects.push(Effect::PositionWentBack(claim.member));
+        }
+        self.succession.follow(claim.member);
         self.follow_history(settings, claim.member, now, effects);
         if now < missed {
             self.wake = self.wake.min(missed);
@@ -1467,6 +1514,7 @@ impl GroupState {
         now: Moment,
         effects: &mut Vec<Effect>,
     ) {
+        self.succession.accept(&self.equals_of(settings, chosen, now));
         let known = &mut self.members[chosen.index()];
         known.foreign = false;
         let claims = known.said.iter().filter(|said| said.is_claim());
@@ -1499,6 +1547,19 @@ impl GroupState {
         // The next decision finds the leader anew.
         self.leader = None;
         self.candidate = None;
+    }
+
+    /// A member, and the others that claim to lead the same cluster in the same epoch.
+    fn equals_of(&self, settings: &GroupSettings, member: Member, now: Moment) -> Set {
+        let holds =
+            |said: &&Observation| said.is_own() && said.is_claim() && now < self.until(settings, said);
+        let own = self.members[member.index()].said.iter().find(holds);
+        let is_equal = |said: &&Observation| {
+            own.is_some_and(|own| (own.epoch, &own.cluster_id) == (said.epoch, &said.cluster_id))
+        };
+        let all = self.members.iter().flat_map(|known| &known.said);
+        let equals = all.filter(holds).filter(is_equal).map(|said| said.member);
+        equals.chain([member]).collect()
     }
 
     /// Records that the history written so far ends where the accepted one had left it.
@@ -1558,6 +1619,11 @@ impl GroupState {
         said.role == Role::Leader && !another
     }
 
+    fn is_shut_out(&self, member: Member) -> bool {
+        let comes = self.waiting.is_some_and(|waiting| waiting.member == member);
+        !comes && self.succession.is_shut_out(member)
+    }
+
     /// True if a member claims to lead but does not, until there is a newer report about it.
     fn is_stale_claimant(&self, member: Member) -> bool {
         let known = &self.members[member.index()];
@@ -1571,7 +1637,7 @@ impl GroupState {
         let behind = newest
             .epoch
             .is_some_and(|epoch| self.highest_of(epoch.kind).is_some_and(|highest| epoch < highest));
-        !(leads || comes) || behind || known.refused.is_some()
+        !(leads || comes) || behind || known.refused.is_some() || self.is_shut_out(member)
     }
 }
 

@@ -1,0 +1,391 @@
+//! Three servers, their manager, and everything that can happen to them.
+//!
+//! The effects on what a probe reports are those of the real servers, which the maintenance day in `tests/day` asserts.
+
+pub(crate) const SERVERS: usize = 3;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum System {
+    Postgres,
+    Redis,
+    MariaDb,
+    /// A service that reports only its role and its position over HTTP.
+    Http,
+    Patroni,
+    Sentinel,
+}
+
+impl System {
+    pub(crate) const ALL: [Self; 6] = [
+        Self::Postgres,
+        Self::Redis,
+        Self::MariaDb,
+        Self::Http,
+        Self::Patroni,
+        Self::Sentinel,
+    ];
+
+    pub(crate) const fn has_timelines(self) -> bool {
+        matches!(self, Self::Postgres | Self::Patroni)
+    }
+
+    pub(crate) const fn is_redis(self) -> bool {
+        matches!(self, Self::Redis | Self::Sentinel)
+    }
+
+    pub(crate) const fn has_manager(self) -> bool {
+        matches!(self, Self::Patroni | Self::Sentinel)
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Power {
+    Up,
+    Stalled,
+    Down,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Duty {
+    Primary,
+    ReplicaOf(usize),
+    ReadOnly,
+}
+
+/// An entry of a server's log. Entries of different servers can have the same position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Entry {
+    Write(u8),
+    /// What this server of PostgreSQL writes by itself when it leaves recovery.
+    Checkpoint(usize),
+}
+
+/// The position at the end of a log. The writes between two events take far more room than a checkpoint.
+pub(crate) fn position(log: &[Entry]) -> u64 {
+    (log.iter())
+        .map(|entry| if matches!(entry, Entry::Write(_)) { 100 } else { 1 })
+        .sum()
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct Server {
+    pub(crate) power: Power,
+    pub(crate) duty: Duty,
+    pub(crate) log: Vec<Entry>,
+    /// The timeline, or the replication ID.
+    pub(crate) history: u8,
+    /// The history and the position from which it has gone on as a primary.
+    pub(crate) origin: Option<(u8, u64)>,
+    pub(crate) cluster: u8,
+    /// The number of starts of any server up to its own last one.
+    pub(crate) process: u8,
+    /// True if somebody has promoted the running server from a replica.
+    pub(crate) is_promoted: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) enum Event {
+    /// A write through the watching proxy, which no replica has yet.
+    Write,
+    Replicate(usize),
+    Crash(usize),
+    Stall(usize),
+    Resume(usize),
+    Restart(usize),
+    RestartWritable(usize),
+    RestartEmpty(usize),
+    /// The first backup is started on this host. PostgreSQL ends its recovery with a new timeline.
+    Restore(usize),
+    Promote(usize),
+    Demote(usize),
+    /// The first server is rebuilt as a replica of the second.
+    Follow(usize, usize),
+    /// The primary gets a new cluster ID and starts at the first timeline, and its replicas stop.
+    Upgrade(usize),
+    /// The manager promotes this replica.
+    Failover(usize),
+    LoseManagerState,
+    /// The second proxy can no longer reach this server.
+    Partition(usize),
+    Heal,
+    RestartProxy,
+}
+
+impl Event {
+    /// The only server to which it happens.
+    pub(crate) const fn server(self) -> Option<usize> {
+        match self {
+            Self::Replicate(at)
+            | Self::Crash(at)
+            | Self::Stall(at)
+            | Self::Resume(at)
+            | Self::Restart(at)
+            | Self::RestartWritable(at)
+            | Self::RestartEmpty(at)
+            | Self::Restore(at)
+            | Self::Promote(at)
+            | Self::Demote(at)
+            | Self::Follow(at, _) => Some(at),
+            _ => None,
+        }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub(crate) struct World {
+    pub(crate) system: System,
+    pub(crate) servers: [Server; SERVERS],
+    /// The server that the manager names, and the epoch that Sentinels count.
+    pub(crate) named: (usize, u64),
+    last_history: u8,
+    last_process: u8,
+    last_write: u8,
+}
+
+const BACKUP: [Entry; 1] = [Entry::Write(0)];
+
+impl World {
+    /// A primary and two replicas, which have one write that the backup lacks.
+    pub(crate) fn new(system: System) -> Self {
+        let server = |at| Server {
+            power: Power::Up,
+            duty: if at == 0 {
+                Duty::Primary
+            } else {
+                Duty::ReplicaOf(0)
+            },
+            log: vec![Entry::Write(0), Entry::Write(1)],
+            history: 1,
+            origin: None,
+            cluster: 1,
+            process: at as u8,
+            is_promoted: false,
+        };
+        Self {
+            system,
+            servers: std::array::from_fn(server),
+            named: (0, 1),
+            last_history: 1,
+            last_process: SERVERS as u8,
+            last_write: 1,
+        }
+    }
+
+    pub(crate) fn responds_as_primary(&self, at: usize) -> bool {
+        self.servers[at].power == Power::Up && self.servers[at].duty == Duty::Primary
+    }
+
+    /// The running primary to which a replica is connected.
+    pub(crate) fn source(&self, at: usize) -> Option<usize> {
+        let replica = &self.servers[at];
+        let Duty::ReplicaOf(source) = replica.duty else {
+            return None;
+        };
+        let primary = &self.servers[source];
+        let fits = primary.cluster == replica.cluster
+            && primary.history == replica.history
+            && primary.log.starts_with(&replica.log);
+        (replica.power == Power::Up && self.responds_as_primary(source) && fits).then_some(source)
+    }
+
+    /// The primary that both other servers follow, unless the manager names another.
+    pub(crate) fn agreed(&self) -> Option<usize> {
+        let primary = (0..SERVERS).find(|at| self.responds_as_primary(*at))?;
+        let is_followed = (0..SERVERS).all(|at| at == primary || self.source(at) == Some(primary));
+        (is_followed && (!self.system.has_manager() || self.named.0 == primary)).then_some(primary)
+    }
+
+    pub(crate) fn possible_events(&self, events: &mut Vec<Event>) {
+        for (at, server) in self.servers.iter().enumerate() {
+            events.extend([Event::Restart(at), Event::RestartEmpty(at), Event::Restore(at)]);
+            if server.duty != Duty::Primary {
+                events.push(Event::RestartWritable(at));
+            }
+            let others = (0..SERVERS).filter(|other| *other != at && self.responds_as_primary(*other));
+            events.extend(
+                others
+                    .filter(|other| self.source(at) != Some(*other))
+                    .map(|other| Event::Follow(at, other)),
+            );
+            match (server.power, server.duty) {
+                (Power::Down, _) => continue,
+                (Power::Stalled, _) => {
+                    events.push(Event::Resume(at));
+                    continue;
+                }
+                (Power::Up, Duty::Primary) if self.system.has_timelines() => events.push(Event::Upgrade(at)),
+                (Power::Up, Duty::Primary) => events.push(Event::Demote(at)),
+                (Power::Up, Duty::ReplicaOf(_)) if self.system.has_manager() => {
+                    events.extend([Event::Promote(at), Event::Failover(at)])
+                }
+                (Power::Up, _) => events.push(Event::Promote(at)),
+            }
+            events.extend([Event::Crash(at), Event::Stall(at)]);
+            if self
+                .source(at)
+                .is_some_and(|source| self.servers[source].log != server.log)
+            {
+                events.push(Event::Replicate(at));
+            }
+        }
+        if self.system == System::Sentinel && self.named.1 > 0 {
+            events.push(Event::LoseManagerState);
+        }
+    }
+
+    pub(crate) fn write(&mut self, at: usize) -> Entry {
+        self.last_write += 1;
+        let entry = Entry::Write(self.last_write);
+        self.servers[at].log.push(entry);
+        entry
+    }
+
+    /// `is_hasty` says that no probe has followed the previous event.
+    pub(crate) fn apply(&mut self, event: Event, is_hasty: bool) {
+        let before = self.servers.clone();
+        self.change(event);
+        // HTTP tells no uptime, so a restart between two probes looks like a promotion, unless the position has gone back.
+        for (server, before) in self.servers.iter_mut().zip(before) {
+            let is_unnoticed =
+                (before.power != Power::Down || is_hasty) && before.log.len() <= server.log.len();
+            let was_no_primary = before.duty != Duty::Primary || before.is_promoted;
+            server.is_promoted |=
+                self.system == System::Http && is_unnoticed && was_no_primary && server.duty == Duty::Primary;
+        }
+    }
+
+    fn change(&mut self, event: Event) {
+        match event {
+            Event::Crash(at) => self.servers[at].power = Power::Down,
+            Event::Stall(at) => self.servers[at].power = Power::Stalled,
+            Event::Resume(at) => self.servers[at].power = Power::Up,
+            Event::Replicate(at) => {
+                if let Some(source) = self.source(at) {
+                    self.servers[at].log = self.servers[source].log.clone();
+                }
+            }
+            Event::Restart(at) => self.restart(at),
+            Event::RestartWritable(at) => {
+                self.servers[at].duty = Duty::Primary;
+                self.restart(at);
+            }
+            Event::RestartEmpty(at) => self.restart_empty(at),
+            Event::Restore(at) => {
+                self.start(at);
+                let server = &mut self.servers[at];
+                server.log = BACKUP.to_vec();
+                server.history = 1;
+                server.cluster = 1;
+                self.fork(at);
+            }
+            Event::Promote(at) => self.promote(at),
+            Event::Failover(at) => {
+                self.promote(at);
+                self.named = (at, self.named.1 + 1);
+            }
+            Event::Demote(at) => self.servers[at].duty = Duty::ReadOnly,
+            Event::Follow(at, source) => {
+                self.start(at);
+                self.servers[at] = Server {
+                    duty: Duty::ReplicaOf(source),
+                    origin: None,
+                    process: self.last_process,
+                    is_promoted: false,
+                    ..self.servers[source].clone()
+                };
+            }
+            Event::Upgrade(at) => self.upgrade(at),
+            Event::LoseManagerState => self.named.1 = 0,
+            Event::Write | Event::Partition(_) | Event::Heal | Event::RestartProxy => {}
+        }
+    }
+
+    fn start(&mut self, at: usize) {
+        self.last_process += 1;
+        let server = &mut self.servers[at];
+        server.power = Power::Up;
+        server.process = self.last_process;
+        server.is_promoted = false;
+    }
+
+    fn restart(&mut self, at: usize) {
+        self.start(at);
+        let server = &mut self.servers[at];
+        if server.duty != Duty::Primary {
+            return;
+        }
+        if self.system.has_timelines() {
+            server.origin = Some((server.history, position(&server.log)));
+            server.log.push(Entry::Checkpoint(at));
+        } else if self.system.is_redis() {
+            // A Redis that starts from a snapshot looks just like a promoted replica, and its replicas go on with it.
+            let before = server.history;
+            self.fork(at);
+            let after = self.servers[at].history;
+            for replica in self
+                .servers
+                .iter_mut()
+                .filter(|other| other.duty == Duty::ReplicaOf(at) && other.history == before)
+            {
+                replica.history = after;
+            }
+        } else if server.origin.is_none() && at != 0 {
+            server.origin = Some((server.history, position(&server.log)));
+        }
+    }
+
+    fn restart_empty(&mut self, at: usize) {
+        self.start(at);
+        self.last_history += 1;
+        let server = &mut self.servers[at];
+        server.duty = Duty::Primary;
+        server.log.clear();
+        server.origin = None;
+        if self.system.has_timelines() {
+            server.cluster = self.last_history;
+            server.history = 1;
+        } else {
+            server.history = self.last_history;
+        }
+    }
+
+    fn promote(&mut self, at: usize) {
+        let was_replica = self.servers[at].duty != Duty::ReadOnly;
+        if was_replica || self.system.is_redis() {
+            self.fork(at);
+        }
+        self.servers[at].duty = Duty::Primary;
+        self.servers[at].is_promoted |= was_replica;
+    }
+
+    /// Makes a server the primary of a new history. Two copies of PostgreSQL choose the same next timeline.
+    fn fork(&mut self, at: usize) {
+        let server = &mut self.servers[at];
+        server.duty = Duty::Primary;
+        server.origin = Some((server.history, position(&server.log)));
+        if self.system.has_timelines() {
+            server.history += 1;
+            server.log.push(Entry::Checkpoint(at));
+        } else {
+            self.last_history += 1;
+            server.history = self.last_history;
+        }
+    }
+
+    fn upgrade(&mut self, at: usize) {
+        for replica in self
+            .servers
+            .iter_mut()
+            .filter(|other| other.duty == Duty::ReplicaOf(at))
+        {
+            replica.power = Power::Down;
+        }
+        self.start(at);
+        self.last_history += 1;
+        let server = &mut self.servers[at];
+        server.cluster = self.last_history;
+        server.history = 1;
+        server.origin = None;
+        server.log.push(Entry::Checkpoint(at));
+    }
+}
