@@ -122,8 +122,17 @@ async fn keep_current_keeps_its_leader_beside_a_promoted_replica_and_does_not_fa
 
 #[tokio::test]
 async fn servers_that_take_turns_on_shared_storage_each_get_the_writes() {
-    let ([mut a, mut b], site) = diverged().await;
+    let (storage, addresses) = (tempfile::tempdir().unwrap(), [free(), free()]);
+    let on_storage = async |address: std::net::SocketAddr| {
+        let folder = storage.path().to_str().unwrap();
+        Redis::with(&["--port", &address.port().to_string(), "--dir", folder]).await
+    };
+    let mut a = on_storage(addresses[0]).await;
+    a.ask(&["set", "a", "1"]);
+    a.ask(&["save"]);
     a.kill();
+    let mut b = on_storage(addresses[1]).await;
+    let site = Site::new(&[("a", addresses[0]), ("b", addresses[1])]);
     let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
     writes_go_to(&proxy, "b").await;
     explains(&proxy, "only as a replica").await;
@@ -142,7 +151,8 @@ async fn an_empty_redis_does_not_succeed_a_primary_that_has_never_had_a_replica(
     let (a, b) = (free(), free());
     let mut old = Redis::at(a).await;
     old.ask(&["set", "a", "1"]);
-    let proxy = proxy(&Site::new(&[("a", a), ("b", b)]).config(EVENTUAL, REDIS)).await;
+    let site = Site::new(&[("a", a), ("b", b)]);
+    let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
     writes_go_to(&proxy, "a").await;
     old.kill();
     phase_is(&proxy, "no_leader").await;

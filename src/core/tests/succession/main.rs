@@ -134,7 +134,10 @@ impl Model for Cluster {
         if state.truth.haste == Haste::NotYet && state.events + 1 < self.depth {
             actions.extend(events.iter().copied().map(Action::Unseen));
         }
-        if state.truth.haste != Haste::Now {
+        if state.truth.haste == Haste::Now {
+            // `pg_upgrade` takes longer than the time between two probes.
+            events.retain(|event| !matches!(event, Event::Upgrade(_)));
+        } else {
             events.extend([Event::Write, Event::RestartProxy]);
             match state.second.as_ref().and_then(|proxy| proxy.unreachable) {
                 Some(_) => events.push(Event::Heal),
@@ -169,6 +172,11 @@ impl Model for Cluster {
         // No proxy can keep what the leader itself has lost.
         let kept = &truth.world.servers[truth.last_leader].log;
         truth.owed.retain(|write| kept.contains(write));
+        // To a proxy that has not seen it lead, a leader that has lost data looks just like a restored copy beside the real primary.
+        let is_second_undecided =
+            (state.second.as_ref()).is_some_and(|second| second.leader(state.now).is_none());
+        truth.is_second_misled |=
+            !kept.contains(&Entry::Write(1)) && (event == Event::RestartProxy || is_second_undecided);
         if let Action::Unseen(_) = action {
             truth.haste = Haste::Now;
             return Some(state);
