@@ -57,7 +57,7 @@ impl SourceTrouble {
                     own.explained_by.push(other.id.clone());
                 }
                 "stale_leader" if self.what.contains("accepts writes") => {
-                    other.explained_by.push(own.id.clone())
+                    other.explained_by.push(own.id.clone());
                 }
                 "endpoints_out"
                     if other.impact >= own.impact && other.endpoint.as_ref() == Some(&self.source) =>

@@ -446,8 +446,11 @@ impl Succession {
         });
         match self.standing(member) {
             _ if is_handed_over || !self.applies(Rule::NoLoss) => true,
-            Standing::Promoted | Standing::PromotedLate | Standing::Disputed => true,
-            Standing::Leader | Standing::Interrupted => true,
+            Standing::Promoted
+            | Standing::PromotedLate
+            | Standing::Disputed
+            | Standing::Leader
+            | Standing::Interrupted => true,
             Standing::Excluded(_) => false,
             Standing::Unheard | Standing::Newcomer | Standing::Follower | Standing::Replaced => {
                 (self.acknowledged.as_ref()).is_none_or(|acknowledged| !acknowledged.is_missing_from(report))
