@@ -132,8 +132,11 @@ async fn readiness_waits_for_patroni_although_its_database_has_answered() {
     );
 }
 
+/// The REST API of one Patroni, and the state that it reports.
+type Agent = (Upstream, Arc<Mutex<Value>>);
+
 /// A primary and a replica that streams, with the settings for their Patroni.
-fn cluster(ttl: Option<u64>) -> ([(Upstream, Arc<Mutex<Value>>); 2], Site, String) {
+fn cluster(ttl: Option<u64>) -> ([Agent; 2], Site, String) {
     let primary = json!({ "role": "primary", "timeline": 1, "xlog": { "location": 9 }, "ttl": ttl });
     let a = agent(([127, 0, 0, 1], 0).into(), primary);
     let port = a.0.address().port();

@@ -4,6 +4,8 @@
 //! watching all along, and the second can be restarted or cut off from a server. After each event the proxies probe the servers
 //! until every time limit has run out, except that one event of a sequence may be followed by the next at once.
 
+#![allow(clippy::print_stdout, reason = "the size of the search is part of its result")]
+
 mod proxy;
 mod world;
 
@@ -164,7 +166,7 @@ impl Model for Cluster {
                 state
                     .second
                     .get_or_insert_with(|| state.watching.clone())
-                    .unreachable = Some(at)
+                    .unreachable = Some(at);
             }
             Event::Heal => state.second.as_mut()?.unreachable = None,
             _ => {}

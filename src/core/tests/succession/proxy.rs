@@ -87,7 +87,7 @@ impl Proxy {
                 (System::Http, Power::Down) => self.step(GroupEvent::ConnectFailed(member(at), now), now),
                 (_, Power::Up) => reports.push(self.report(world, at, now)),
                 (_, Power::Stalled) if self.has_valid_claim(at, now) => {
-                    self.step(GroupEvent::ConnectFailed(member(at), now), now)
+                    self.step(GroupEvent::ConnectFailed(member(at), now), now);
                 }
                 (_, Power::Stalled) => reports.push(absence(at, Mode::Silent, now)),
                 (_, Power::Down) => reports.push(absence(at, Mode::Down, now)),

@@ -216,7 +216,7 @@ impl World {
                 (Power::Up, Duty::Primary) if self.system.has_timelines() => events.push(Event::Upgrade(at)),
                 (Power::Up, Duty::Primary) => events.push(Event::Demote(at)),
                 (Power::Up, Duty::ReplicaOf(_)) if self.system.has_manager() => {
-                    events.extend([Event::Promote(at), Event::Failover(at)])
+                    events.extend([Event::Promote(at), Event::Failover(at)]);
                 }
                 (Power::Up, _) => events.push(Event::Promote(at)),
             }
