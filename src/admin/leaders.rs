@@ -386,7 +386,10 @@ fn why_not_yet(waiting: WaitingLeader, who: &str, left: f64) -> String {
              not answer, the proxy will trust it in {left:.1}s"
         ),
         Doubt::NotPromoted => {
-            format!("{who} has been named as the leader, but reports that it has not been promoted yet")
+            format!(
+                "{who} has been named as the leader, but reports that it has not been promoted yet; if that lasts, \
+                check the configuration of the manager that names it"
+            )
         }
         Doubt::EarlierClaim => format!(
             "{who} claims epoch{epoch} and will be trusted in {left:.1}s, when the previous leader's claim has expired"

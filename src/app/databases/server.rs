@@ -355,7 +355,7 @@ impl Server {
                 &format!(
                     "is behind a replica: {other} has data that this server lacks, so this server may be a former primary"
                 ),
-                "Stop this server. Then start the current primary, or promote that replica. To give up the replica's newer \
+                "Stop this server. Then start the current primary if it is down, or promote that replica if it is lost. To give up the replica's newer \
                  data instead, run `bellwether leader CLUSTER accept-epoch`.",
             ),
             _ if matches!(self.link, Link::Detached | Link::Ahead) => {

@@ -121,9 +121,13 @@ impl Others<'_> {
                 .flatten()
                 .any(|other| other != own && other.covers(own))
         };
-        replica.said.cluster_id == primary.said.cluster_id
-            && (replica.has_left(primary)
-                || (is_comparable && primary.said.position.as_ref().is_some_and(has_more)))
+        let is_further = primary.said.position.as_ref().is_some_and(has_more);
+        if replica.said.cluster_id != primary.said.cluster_id {
+            // A primary that has started on an empty volume leaves its replicas without a source. A replica that was listed by
+            // mistake still has its own source, and says nothing about this primary.
+            return is_further && !replica.facts.is_linked && primary.facts.senders == 0;
+        }
+        replica.has_left(primary) || (is_comparable && is_further)
     }
 }
 

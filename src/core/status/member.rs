@@ -241,7 +241,8 @@ impl<'a> GroupReview<'a> {
                     true => finding
                         .you(format!("Correct the list of endpoints. Only if the cluster was rebuilt or replaced on \
                             purpose, accept the new one with `bellwether leader {} accept-epoch`.", shell_word(name))),
-                    false => finding.you("Correct this member's address, or remove it from the list. Do not rebuild it until you know whose data it holds."),
+                    false => finding.you("If this is the wrong server, correct its address or remove it from the list. After a major upgrade, \
+                        rebuild the replicas that still run the old version. Never rebuild a member until you know whose data it holds."),
                 }
             }
             Trouble::Silent(age) => new("member_silent", "does not report its role")

@@ -142,11 +142,37 @@ impl GroupState {
             self.fence = Some((regression, now));
         }
         if self.fence.is_some() {
-            // A leader whose manager has merely been redeployed keeps its connections.
-            let stays = self.leader.filter(|leader| leader.member == member);
-            self.accept_member(settings, member, now, effects);
-            self.leader = stays;
+            self.accept_in_place(settings, member, now, effects);
         }
+    }
+
+    /// The leader, if a registry has only gone back to a lower number for it. It had the highest epoch and has kept running, so
+    /// no other server can have later writes.
+    pub(super) fn renumbered_leader(&self, regression: &Regression, now: Moment) -> Option<Member> {
+        let leader = self.leader?;
+        let said = &self.members[leader.member.index()].said;
+        let claims = || (said.iter()).filter(|said| said.is_claim() && now < said.usable_until());
+        let Regression::Epoch { highest, confirmed } = regression else {
+            return None;
+        };
+        (leader.epoch == *highest
+            && self.standing(leader.member) == Standing::Leader
+            && claims().any(Observation::is_own)
+            && claims().any(|said| said.authority == Authority::Registry && said.epoch == Some(*confirmed)))
+        .then_some(leader.member)
+    }
+
+    /// Accepts a member. If it is the leader, whose manager has merely been redeployed, it keeps its connections.
+    pub(super) fn accept_in_place(
+        &mut self,
+        settings: &GroupSettings,
+        member: Member,
+        now: Moment,
+        effects: &mut Vec<Effect>,
+    ) {
+        let stays = self.leader.filter(|leader| leader.member == member);
+        self.accept_member(settings, member, now, effects);
+        self.leader = stays;
     }
 
     /// Without a manager, the first leader decides which cluster the group follows.

@@ -1436,8 +1436,11 @@ impl GroupState {
         if self.fence.is_none()
             && let Some(regression) = self.regression_now(now)
         {
-            effects.push(Effect::Fenced(regression.clone()));
-            self.fence = Some((regression, now));
+            self.fence = Some((regression.clone(), now));
+            match self.renumbered_leader(&regression, now) {
+                Some(member) => self.accept_in_place(settings, member, now, effects),
+                None => effects.push(Effect::Fenced(regression)),
+            }
         }
         if let (Some((_, since)), Acceptance::After(grace)) = (&self.fence, settings.acceptance) {
             let end = since.plus(grace);

@@ -502,7 +502,8 @@ impl Succession {
         has_gone_on_from_it
             || has_stayed_up
             || (has_later_epoch && is_as_far && is_as_old)
-            || (self.has_replica(member) && (may_be_successor || may_be_original))
+            || (self.has_replica(member)
+                && (may_be_successor || may_be_original || theirs.facts.is_behind_replica))
     }
 
     fn has_replica(&self, member: Member) -> bool {
