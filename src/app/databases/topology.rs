@@ -121,13 +121,9 @@ impl Others<'_> {
                 .flatten()
                 .any(|other| other != own && other.covers(own))
         };
-        let is_further = primary.said.position.as_ref().is_some_and(has_more);
-        if replica.said.cluster_id != primary.said.cluster_id {
-            // A primary that has started on an empty volume leaves its replicas without a source. A replica that was listed by
-            // mistake still has its own source, and says nothing about this primary.
-            return is_further && !replica.facts.is_linked && primary.facts.senders == 0;
-        }
-        replica.has_left(primary) || (is_comparable && is_further)
+        replica.said.cluster_id == primary.said.cluster_id
+            && (replica.has_left(primary)
+                || (is_comparable && primary.said.position.as_ref().is_some_and(has_more)))
     }
 }
 
@@ -163,6 +159,16 @@ pub(super) const fn remedy_for_detached(engine: Engine) -> &'static str {
              It gets no reads until it follows the primary."
         }
     }
+}
+
+/// True for a replica of PostgreSQL whose primary seems to have started on an empty volume: it has more data of another cluster,
+/// and no source. One that was listed by mistake still streams from its own primary.
+pub(super) fn is_orphaned_by(replica: &Report, primary: &Report) -> bool {
+    let positions = (replica.said.position.as_ref()).zip(primary.said.position.as_ref());
+    replica.said.cluster_id != primary.said.cluster_id
+        && !replica.facts.is_linked
+        && primary.facts.senders == 0
+        && positions.is_some_and(|(theirs, own)| !own.covers(theirs))
 }
 
 /// True for the writable one of two MySQL servers that replicate from each other.

@@ -195,7 +195,9 @@ impl Proxy {
             matches!(replica.duty, Duty::ReplicaOf(_))
                 && match replica.cluster == primary.cluster {
                     true => has_later_timeline || (is_comparable && is_further),
-                    false => world.system.has_timelines() && is_further && is_orphan,
+                    false => {
+                        world.system.has_timelines() && !self.state.has_identity() && is_further && is_orphan
+                    }
                 }
         })
     }
