@@ -328,6 +328,11 @@ pub fn explain(
     if let Some(spelling) = &spelling {
         explain_spelling::add(&mut explanation, snapshot, spelling, &view, now);
     }
+    let file_route = (spelling.as_ref().and_then(OtherSpelling::file_route))
+        .and_then(|index| snapshot.routes.get(index as usize).map(|route| &**route));
+    if let Some(route) = file_route.or_else(|| listener.route_at(snapshot, index)) {
+        explain_spelling::add_file_aliases(&mut explanation, snapshot, listener, route, &view);
+    }
     add_other_services(&mut explanation, snapshot, compiled, listener, index);
     Ok(explanation)
 }

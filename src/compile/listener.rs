@@ -16,6 +16,7 @@ use bellwether_message::reply::Detail;
 use bellwether_net::proxy_protocol::Presence;
 use bellwether_net::tls::{AcmeSettings, Alpn};
 use bellwether_route::RouteTable;
+use bellwether_snapshot::file_aliases::ServedFolders;
 use bellwether_snapshot::passed::{PassedDemand, PassedRule};
 use bellwether_snapshot::resolve::refuses;
 use bellwether_snapshot::{Action, Http3, Listener, ListenerOptions, RestrictedSpellings, Target};
@@ -187,6 +188,9 @@ fn options(
     let conditions =
         (routes.iter().enumerate()).filter_map(|(at, made)| Some((&*made.route, table.settings(at)?)));
     options.restricted_spellings = RestrictedSpellings::new(conditions).map(Arc::new);
+    let conditions =
+        (routes.iter().enumerate()).filter_map(|(at, made)| Some((&made.route, table.settings(at)?)));
+    options.served_folders = ServedFolders::new(conditions, |root| root.canonicalize().ok()).map(Arc::new);
     super::mesh_routes::add(&mut options, table, listener, routes, cx);
     options
 }

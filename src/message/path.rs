@@ -286,6 +286,21 @@ pub(super) fn push_escape(out: &mut String, byte: u8) {
     }
 }
 
+/// The normalised path that names a file or folder below a root.
+#[doc(hidden)]
+#[must_use]
+pub fn of_file_name(name: &str) -> String {
+    let mut path = String::with_capacity(name.len() + 1);
+    path.push('/');
+    for byte in name.bytes() {
+        match is_plain_byte(byte) {
+            true => path.push(byte as char),
+            false => push_escape(&mut path, byte),
+        }
+    }
+    path
+}
+
 /// Decodes all escapes, as often as any server does.
 pub fn fully_decoded(path: &str) -> String {
     let once: Vec<u8> = percent_encoding::percent_decode_str(path).collect();

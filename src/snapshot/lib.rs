@@ -12,6 +12,8 @@ mod closed_paths;
 pub mod destination;
 pub mod edge;
 pub mod failure;
+#[doc(hidden)]
+pub mod file_aliases;
 pub mod guard;
 mod listener_options;
 pub mod memory;

@@ -8,6 +8,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use super::caller_rules::CallerRules;
 use super::destination::DestinationRoutes;
 use super::edge::AllowedNetworks;
+use super::file_aliases::ServedFolders;
 use super::postgres::{CapturedPostgres, Postgres};
 use super::rules::RulesBelow;
 use super::{ClosedPaths, Listener, RestrictedSpellings};
@@ -32,6 +33,9 @@ pub struct ListenerOptions {
     pub closed_paths: Option<Arc<ClosedPaths>>,
     /// The conditions of its restricting routes, which also cover other spellings.
     pub restricted_spellings: Option<Arc<RestrictedSpellings>>,
+    /// The folders that its routes serve; none if no restriction can tell two URLs of a file apart.
+    #[doc(hidden)]
+    pub served_folders: Option<Arc<ServedFolders>>,
     /// Options and state of the clusters of original destinations.
     pub destination_clusters: Option<Arc<super::DestinationClusters>>,
     /// Value of `accept_from`; none if any address may connect.

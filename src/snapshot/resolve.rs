@@ -290,7 +290,7 @@ impl Listener {
                 && route.request_headers.is_empty())
     }
 
-    /// True if a route before `route` would keep this request from it. Asked for the real name of a file that was found by another.
+    /// True if a route before `route` would keep this request from it.
     #[must_use]
     pub fn closes_before(&self, snapshot: &Snapshot, route: &Route, view: &RequestView<'_>) -> bool {
         route.path.matches(view.path)

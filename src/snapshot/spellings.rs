@@ -7,6 +7,9 @@
 //!
 //! Invariants: a request never loses a restriction of its own route, and never reaches another service than its own route's.
 //! A request that has no route, or one that refuses it, is not served because another route covers it.
+//!
+//! All this is a guess about what an application does. If the own route serves a file, no guess is needed: the proxy then drops the
+//! covers, and authorises the request by [the file](super::file_aliases).
 
 use http::Method;
 
@@ -44,6 +47,13 @@ impl RestrictedSpellings {
         })
     }
 
+    /// The path as the conditions spell it that differ from it only in letter case or a trailing slash.
+    pub(super) fn in_other_case(&self, path: &str) -> impl Iterator<Item = String> + use<> {
+        let all = self.paths.of(path).into_iter();
+        all.filter(|spelling| !spelling.had_suffix)
+            .map(|spelling| spelling.path)
+    }
+
     /// False if no route can cover this request, whose path is simple and whose method is in upper case.
     #[inline(never)]
     pub(super) fn may_cover(&self, view: &RequestView<'_>) -> bool {
@@ -59,6 +69,7 @@ pub struct OtherSpelling {
     path: String,
     replaces_path: bool,
     further_routes: Vec<u32>,
+    file_route: Option<u32>,
 }
 
 impl OtherSpelling {
@@ -86,6 +97,13 @@ impl OtherSpelling {
     /// route.
     pub fn further_routes(&self) -> &[u32] {
         &self.further_routes
+    }
+
+    /// Index in [`Snapshot::routes`] of the request's own route, if that has `files`. A request that finds a file there takes that
+    /// route, and is not covered.
+    #[doc(hidden)]
+    pub const fn file_route(&self) -> Option<u32> {
+        self.file_route
     }
 }
 
@@ -172,12 +190,21 @@ impl Listener {
                     && route_at(*index).is_some_and(|route| adds_to(route, self.route_at(snapshot, taken)))
             });
         }
+        // The URLs of a file cannot be checked against a regex whose spelling is unknown, so such a cover stays even for a file.
+        let is_approximate =
+            |cover: &Cover| cover.spelling.approximates.is_some() && !cover.spelling.had_suffix;
+        let may_yield_to_file = !covers.iter().any(is_approximate);
         let spelling = OtherSpelling {
             covering_route: self.routes[first.index],
             method: first.method.clone(),
             path: first.spelling.path.clone(),
             replaces_path: is_taken && rewrites && can_rewrite,
             further_routes: further.into_iter().map(|index| self.routes[index]).collect(),
+            file_route: own
+                .filter(|own| {
+                    may_yield_to_file && route_at(*own).is_some_and(|route| route.files().is_some())
+                })
+                .map(|own| self.routes[own]),
         };
         Some((taken, spelling))
     }
@@ -363,7 +390,7 @@ fn in_upper_case(method: &Method) -> Option<Method> {
     has_lower_case.then(|| Method::from_bytes(name.to_ascii_uppercase().as_bytes()).ok())?
 }
 
-fn restricts(route: &Route) -> bool {
+pub(super) fn restricts(route: &Route) -> bool {
     has_allow(route) || refuses(route) || limits_rate(route)
 }
 
@@ -372,7 +399,7 @@ fn limits_rate(route: &Route) -> bool {
 }
 
 /// True if `route` has a rate limit, or an `allow` that `other` lacks.
-fn adds_to(route: &Route, other: Option<&Route>) -> bool {
+pub(super) fn adds_to(route: &Route, other: Option<&Route>) -> bool {
     limits_rate(route) || (has_allow(route) && !other.is_some_and(|other| has_same_allow(route, other)))
 }
 

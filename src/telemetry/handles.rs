@@ -245,6 +245,13 @@ impl RouteMetrics {
         self.activity().touch();
     }
 
+    /// Takes back [`RouteMetrics::request_started`] for a request that turns out to belong to another route.
+    #[doc(hidden)]
+    #[cold]
+    pub fn request_moved(&self, worker: WorkerId) {
+        self.cells.sub(worker, 1, |b| &b.requests_in_flight);
+    }
+
     /// Counts the end of a request, on any worker and with any result.
     #[inline]
     pub fn request_ended(&self, worker: WorkerId, end: &RequestEnd) {

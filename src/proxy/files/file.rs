@@ -5,6 +5,7 @@ use std::io::{self, ErrorKind, IoSliceMut};
 use std::ops::Range;
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_core::Moment;
@@ -40,8 +41,14 @@ pub(super) enum Access {
     Blocking,
 }
 
+/// Device and inode number, which are the same under every name of a file.
+pub(super) type FileId = (u64, u64);
+
 #[derive(Debug)]
 pub(super) struct OpenFile {
+    pub(super) id: FileId,
+    /// The real place of the file, if it was opened through a symbolic link that the folder has traced.
+    pub(super) link_target: Option<PathBuf>,
     file: File,
     medium: Medium,
     pub(super) length: u64,
@@ -58,6 +65,8 @@ impl OpenFile {
         let facts = file.metadata()?;
         let modified = facts.modified()?.duration_since(UNIX_EPOCH).unwrap_or_default();
         Ok(facts.is_file().then(|| Self {
+            id: (facts.dev(), facts.ino()),
+            link_target: None,
             file,
             medium,
             length: facts.len(),

@@ -5,7 +5,7 @@
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::path::{Component, Path};
+use std::path::{Component, Path, PathBuf};
 
 use bellwether_snapshot::options::FileRules;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, open, openat, openat2};
@@ -27,6 +27,7 @@ pub(super) struct Folder<'a> {
     handle: OwnedFd,
     medium: Medium,
     access: Access,
+    traces_links: bool,
 }
 
 impl<'a> Folder<'a> {
@@ -47,7 +48,14 @@ impl<'a> Folder<'a> {
             handle,
             medium,
             access,
+            traces_links: false,
         })
+    }
+
+    /// Makes sure that a file which is opened through a link knows its target. The kernel does not tell where it has followed a
+    /// link to, so such a file then needs [`Access::Blocking`].
+    pub(super) const fn trace_links(&mut self) {
+        self.traces_links = true;
     }
 
     /// Opens a regular file; none if the name is anything else.
@@ -63,7 +71,8 @@ impl<'a> Folder<'a> {
             return Err(ErrorKind::WouldBlock.into());
         }
         // Another mount may be another medium.
-        let resolve = ResolveFlags::CACHED | ResolveFlags::BENEATH | ResolveFlags::NO_XDEV;
+        let mut resolve = ResolveFlags::CACHED | ResolveFlags::BENEATH | ResolveFlags::NO_XDEV;
+        resolve.set(ResolveFlags::NO_SYMLINKS, self.traces_links);
         match openat2(&self.handle, name, FILE, Mode::empty(), resolve) {
             Ok(handle) => OpenFile::new(handle, self.medium),
             Err(Errno::NOENT | Errno::NOTDIR) => Ok(None),
@@ -74,13 +83,19 @@ impl<'a> Folder<'a> {
     /// **Blocks**.
     fn any_file(&self, name: &Path) -> io::Result<Option<OpenFile>> {
         let opened = match without_links(&self.handle, name) {
-            Err(Errno::LOOP | Errno::NOTDIR) => self.through_links(name),
-            opened => opened.map_err(io::Error::from),
+            Err(Errno::LOOP | Errno::NOTDIR) => {
+                (self.through_links(name)).map(|(handle, target)| (handle, Some(target)))
+            }
+            opened => opened.map(|handle| (handle, None)).map_err(io::Error::from),
         };
         match opened {
-            Ok(handle) => {
+            Ok((handle, link_target)) => {
                 let medium = Medium::examine(handle.as_fd());
-                OpenFile::new(handle, medium)
+                let mut file = OpenFile::new(handle, medium)?;
+                if let Some(file) = &mut file {
+                    file.link_target = link_target;
+                }
+                Ok(file)
             }
             Err(error) => match Errno::from_io_error(&error) {
                 Some(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG | Errno::NXIO) => {
@@ -92,11 +107,12 @@ impl<'a> Folder<'a> {
         }
     }
 
-    fn through_links(&self, name: &Path) -> io::Result<OwnedFd> {
+    /// Also returns the real place of the file. Below the root, that starts with the root as it is configured.
+    fn through_links(&self, name: &Path) -> io::Result<(OwnedFd, PathBuf)> {
         let root = self.rules.root.canonicalize()?;
         let real = root.join(name).canonicalize()?;
         if let Ok(below) = real.strip_prefix(&root) {
-            return Ok(without_links(&self.handle, below)?);
+            return Ok((without_links(&self.handle, below)?, self.rules.root.join(below)));
         }
         for folder in self
             .rules
@@ -105,7 +121,8 @@ impl<'a> Folder<'a> {
             .flat_map(|folder| folder.canonicalize())
         {
             if let Ok(below) = real.strip_prefix(&folder) {
-                return Ok(without_links(&open(&folder, FOLDER, Mode::empty())?, below)?);
+                let handle = without_links(&open(&folder, FOLDER, Mode::empty())?, below)?;
+                return Ok((handle, real));
             }
         }
         let why = format!(

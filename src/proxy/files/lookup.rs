@@ -3,36 +3,57 @@
 use std::borrow::Cow;
 use std::io;
 use std::ops::Range;
+use std::path::PathBuf;
 
 use bellwether_headers::Headers;
 use bellwether_message::list;
+use bellwether_snapshot::file_aliases::COPIES;
 use bellwether_snapshot::options::{Charset, FileRules};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use percent_encoding::percent_decode_str;
 
 use super::conditions::{self, Selection};
-use super::file::{Access, OpenFile};
+use super::file::{Access, FileId, OpenFile};
 use super::folder::Folder;
 
-/// Codings of compressed copies with their endings, the preferred first.
-const COPIES: [(&str, &str); 3] = [("zstd", ".zst"), ("br", ".br"), ("gzip", ".gz")];
 /// Types whose encoding is named in the file or by the page that loads it. A header would overrule that.
 const SELF_DESCRIBING: [&str; 4] = ["text/html", "text/css", "text/javascript", "text/xml"];
 
 /// Way in which a path leads to a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum FoundBy {
-    /// Its own name, or the fallback.
+    /// Its own name, an extension, or the fallback.
     Name,
-    /// This ending.
-    Extension(String),
-    /// This name in the folder.
-    Index(String),
+    /// It is the index of the folder.
+    Index,
+}
+
+/// The file that a response comes from.
+#[derive(Debug, Clone)]
+pub(super) struct Origin {
+    /// Name below the root.
+    pub(super) name: String,
+    pub(super) id: FileId,
+    pub(super) link_target: Option<PathBuf>,
+}
+
+impl Origin {
+    fn of(name: String, file: &OpenFile) -> Self {
+        Self {
+            name,
+            id: file.id,
+            link_target: file.link_target.clone(),
+        }
+    }
 }
 
 pub(super) struct Found {
     pub(super) by: FoundBy,
+    /// The file that the path leads to, if the lookup `needs_origin`.
+    pub(super) origin: Option<Origin>,
+    /// The same for the precompressed copy that is sent in its place.
+    pub(super) copy: Option<Origin>,
     pub(super) response: Response<Bytes>,
     /// Content that is streamed, and therefore not in the response.
     pub(super) unread: Option<(OpenFile, Range<u64>)>,
@@ -46,11 +67,18 @@ pub(super) struct Lookup<'a> {
     pub(super) access: Access,
     /// True if the client's connection carries the content unchanged, without TLS or frames.
     pub(super) can_splice: bool,
+    /// True if the request has to be authorised by the file that it finds.
+    pub(super) needs_origin: bool,
+    /// False if the file itself has to be sent, even if it has a precompressed copy.
+    pub(super) may_send_copy: bool,
 }
 
 impl Lookup<'_> {
     pub(super) fn find(&self, path: &str) -> io::Result<Option<Found>> {
-        let folder = Folder::open(self.rules, self.access)?;
+        let mut folder = Folder::open(self.rules, self.access)?;
+        if self.needs_origin {
+            folder.trace_links();
+        }
         let name = name_of(path, self.rules);
         let own = name.iter().flat_map(|name| candidates(name, path, self.rules));
         let fallback = self
@@ -60,20 +88,32 @@ impl Lookup<'_> {
             .map(|name| (name.into(), FoundBy::Name));
         for (name, by) in own.chain(fallback) {
             if let Some(file) = folder.file(&name)? {
-                let (copy, coding) = self.compressed_copy(&folder, &name)?.unzip();
-                return self.respond(copy.unwrap_or(file), &name, coding, by).map(Some);
+                let copy = self.compressed_copy(&folder, &name)?;
+                let (mut origin, mut of_copy) = (None, None);
+                if self.needs_origin {
+                    origin = Some(Origin::of(name.to_string(), &file));
+                    of_copy =
+                        (copy.as_ref()).map(|(copy, _, ending)| Origin::of([&*name, ending].concat(), copy));
+                }
+                let (copy, coding) = copy.map(|(copy, coding, _)| (copy, coding)).unzip();
+                let found = self.respond(copy.unwrap_or(file), &name, coding, by)?;
+                return Ok(Some(Found {
+                    origin,
+                    copy: of_copy,
+                    ..found
+                }));
             }
         }
         Ok(None)
     }
 
-    /// The copy that the client prefers to the file itself, with its coding.
+    /// The copy that the client prefers to the file itself, with its coding and its ending.
     fn compressed_copy(
         &self,
         folder: &Folder<'_>,
         name: &str,
-    ) -> io::Result<Option<(OpenFile, &'static str)>> {
-        if !self.rules.is_precompressed {
+    ) -> io::Result<Option<(OpenFile, &'static str, &'static str)>> {
+        if !self.rules.is_precompressed || !self.may_send_copy {
             return Ok(None);
         }
         let listed = |coding| list::weight(self.headers, header::ACCEPT_ENCODING, coding);
@@ -86,7 +126,7 @@ impl Lookup<'_> {
         copies.sort_by(|one, other| other.0.total_cmp(&one.0));
         for (_, coding, ending) in copies.into_iter().filter(|(weight, ..)| *weight >= least) {
             match folder.file(&[name, ending].concat()) {
-                Ok(Some(copy)) => return Ok(Some((copy, coding))),
+                Ok(Some(copy)) => return Ok(Some((copy, coding, ending))),
                 Err(error) if self.access == Access::Cached => return Err(error),
                 // Whatever is wrong with a copy, the file itself will do.
                 Ok(None) | Err(_) => {}
@@ -153,8 +193,33 @@ impl Lookup<'_> {
             .header(header::ETAG, tag)
             .body(content)
             .map_err(io::Error::other)?;
-        Ok(Found { by, response, unread })
+        Ok(Found {
+            by,
+            origin: None,
+            copy: None,
+            response,
+            unread,
+        })
     }
+}
+
+/// The file that a path leads to, or the copy of that file with this `ending`. The fallback does not count.
+pub(super) fn identify(
+    rules: &FileRules,
+    access: Access,
+    path: &str,
+    ending: &str,
+) -> io::Result<Option<FileId>> {
+    let folder = Folder::open(rules, access)?;
+    let name = name_of(path, rules);
+    for (name, _) in name.iter().flat_map(|name| candidates(name, path, rules)) {
+        match folder.file(&name)? {
+            Some(file) if ending.is_empty() => return Ok(Some(file.id)),
+            Some(_) => return Ok(folder.file(&[&*name, ending].concat())?.map(|copy| copy.id)),
+            None => {}
+        }
+    }
+    Ok(None)
 }
 
 /// Name below the root for the path of a request; none if it is hidden, or no file can have it.
@@ -183,14 +248,12 @@ fn candidates<'a>(
     let extended = rules
         .extensions
         .iter()
-        .map(move |end| ([name, end].concat().into(), FoundBy::Extension(end.clone())));
+        .map(move |end| ([name, end].concat().into(), FoundBy::Name));
     let slash = if name.is_empty() { "" } else { "/" };
-    let indexes = rules.index.iter().map(move |index| {
-        (
-            [name, slash, index].concat().into(),
-            FoundBy::Index(index.clone()),
-        )
-    });
+    let indexes = rules
+        .index
+        .iter()
+        .map(move |index| ([name, slash, index].concat().into(), FoundBy::Index));
     std::iter::once((Cow::Borrowed(name), FoundBy::Name))
         .chain(extended)
         .take_while(|_| !path.ends_with('/'))

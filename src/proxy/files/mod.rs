@@ -2,6 +2,7 @@
 //!
 //! The worker serves what the kernel has in its caches. Everything else is done again on a thread that may wait for the disk.
 
+mod aliases;
 pub(crate) mod body;
 mod conditions;
 mod file;
@@ -10,8 +11,10 @@ mod lookup;
 mod medium;
 mod memo;
 
+use std::borrow::Cow;
 use std::future::poll_fn;
 use std::io::{self, ErrorKind};
+use std::path::Path;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -23,12 +26,11 @@ use http::{HeaderValue, Method, Response, StatusCode, header};
 use self::body::FileBody;
 use self::file::Access;
 use self::lookup::{Found, FoundBy, Lookup};
-use crate::disk::{self, Disk};
+use crate::disk::{self, Disk, DiskCall};
 use crate::request::Request;
 use crate::request::cx::RequestCx;
 use bellwether_headers::Headers;
 use bellwether_message::reply;
-use bellwether_route::RequestView;
 use bellwether_snapshot::Action;
 use bellwether_snapshot::options::FileRules;
 
@@ -37,38 +39,45 @@ pub(crate) async fn serve(
     request: &Request<'_>,
     cx: &mut RequestCx,
     rules: &Arc<FileRules>,
-    headers: &Headers,
+    headers: &mut Headers,
 ) -> Result<Option<Response<Bytes>>, Reason> {
     let has_cluster = matches!(request.route.action, Action::Forward(_));
     if !matches!(cx.method, Method::GET | Method::HEAD) || (has_cluster && request.entered.upgrade.is_some())
     {
         return Ok((!has_cluster).then(|| plain(StatusCode::METHOD_NOT_ALLOWED)));
     }
-    let found = look_up(request, cx, rules, headers).await?;
-    let Some(Found {
-        by,
-        mut response,
-        unread,
-    }) = found.or_else(|error| unreadable(cx, rules, &error))?
-    else {
-        return Ok((!has_cluster).then(|| plain(StatusCode::NOT_FOUND)));
-    };
-    let body = unread.map(|(file, part)| Box::new(FileBody::new(Disk::of(&rules.root), file, part)));
-    let path = request.entered.path();
-    let folder = || format!("{}/", path.trim_end_matches('/'));
-    match by {
-        FoundBy::Name => {}
-        // Relative links of the page need the slash.
-        FoundBy::Index(_) if !path.ends_with('/') && request.route.path.matches(&folder()) => {
-            let query = request.entered.query().map(|query| format!("?{query}"));
-            return Ok(Some(reply::redirect(
-                StatusCode::MOVED_PERMANENTLY,
-                &(folder() + &query.unwrap_or_default()),
-            )));
+    let mut may_send_copy = true;
+    let (found, aliases) = loop {
+        let found = look_up(request, cx, rules, headers, may_send_copy).await?;
+        let Some(found) = found.or_else(|error| unreadable(cx, rules, &error))? else {
+            let goes_on = has_cluster && !request.entered.is_only_for_file;
+            return Ok((!goes_on).then(|| plain(StatusCode::NOT_FOUND)));
+        };
+        if found.by == FoundBy::Index
+            && let Some(redirect) = redirect_to_folder(request)
+        {
+            return Ok(Some(redirect));
         }
-        FoundBy::Index(name) => check_real_path(request, cx, headers, &(folder() + &name))?,
-        FoundBy::Extension(end) => check_real_path(request, cx, headers, &format!("{path}{end}"))?,
+        let aliases = match &found.origin {
+            Some(file) => aliases::of(request, cx, rules, headers, file).await?,
+            None => Vec::new(),
+        };
+        match &found.copy {
+            Some(copy) if aliases::restrict_copy(request, cx, headers, copy, &aliases) => {
+                may_send_copy = false
+            }
+            Some(_) | None => break (found, aliases),
+        }
+    };
+    if !aliases.is_empty()
+        && let Some(ended) = Box::pin(aliases::check(request, cx, &aliases, headers)).await
+    {
+        return ended.map(Some);
     }
+    let Found {
+        mut response, unread, ..
+    } = found;
+    let body = unread.map(|(file, part)| Box::new(FileBody::new(Disk::of(&rules.root), file, part)));
     if !response.status().is_client_error() {
         rules.headers.apply_with(
             response.headers_mut(),
@@ -82,16 +91,56 @@ pub(crate) async fn serve(
     Ok(Some(response))
 }
 
+/// True if the folder of the request's route has a response for it.
+pub(crate) async fn has_file(request: &Request<'_>, cx: &mut RequestCx) -> Result<bool, Reason> {
+    let Some(rules) = request.route.files() else {
+        return Ok(false);
+    };
+    if rules.fallback.is_some() {
+        return Ok(true);
+    }
+    let path = target(request, cx)?.into_owned();
+    let folder = Arc::clone(rules);
+    let identify = move |access| lookup::identify(&folder, access, &path, "");
+    Ok(matches!(
+        on_disk(request, cx, &rules.root, identify).await?,
+        Ok(Some(_))
+    ))
+}
+
+/// Adds the trailing slash to a request for a folder, because the relative links of its index need it.
+fn redirect_to_folder(request: &Request<'_>) -> Option<Response<Bytes>> {
+    let path = request.entered.path();
+    if path.ends_with('/') {
+        return None;
+    }
+    let mut location = format!("{path}/");
+    if !request.route.path.matches(&location) {
+        return None;
+    }
+    location.extend(request.entered.query().into_iter().flat_map(|query| ["?", query]));
+    Some(reply::redirect(StatusCode::MOVED_PERMANENTLY, &location))
+}
+
+/// The path that is looked up in the folder.
+fn target<'a>(request: &Request<'a>, cx: &mut RequestCx) -> Result<Cow<'a, str>, Reason> {
+    let Some(mut rewritten) = request.entered.rewritten(cx, request.route)? else {
+        return Ok(Cow::Borrowed(request.entered.path()));
+    };
+    rewritten.truncate(rewritten.find('?').unwrap_or(rewritten.len()));
+    Ok(Cow::Owned(rewritten))
+}
+
 /// Asks the folder, within the route's `timeout`.
 async fn look_up(
     request: &Request<'_>,
     cx: &mut RequestCx,
     rules: &Arc<FileRules>,
     headers: &Headers,
+    may_send_copy: bool,
 ) -> Result<io::Result<Option<Found>>, Reason> {
-    let rewritten = request.entered.rewritten(cx, request.route)?;
-    let target = rewritten.as_deref().unwrap_or_else(|| request.entered.path());
-    let path = target.split_once('?').map_or(target, |(path, _)| path);
+    let path = target(request, cx)?;
+    let needs_origin = aliases::can_matter(request);
     let can_splice = cx.peer.tls.is_none() && cx.version < http::Version::HTTP_2;
     let cached = Lookup {
         rules,
@@ -99,57 +148,57 @@ async fn look_up(
         headers,
         access: Access::Cached,
         can_splice,
+        needs_origin,
+        may_send_copy,
     };
-    if let Ok(found) = cached.find(path) {
+    if let Ok(found) = cached.find(&path) {
         return Ok(Ok(found));
     }
     let disk = Disk::of(&rules.root);
     let rules = Arc::clone(rules);
     let method = cx.method.clone();
     let headers = headers.clone();
-    let path = path.to_owned();
-    let mut call = disk.call(move || {
+    let path = path.into_owned();
+    let call = disk.call(move || {
         let blocking = Lookup {
             rules: &rules,
             method: &method,
             headers: &headers,
             access: Access::Blocking,
             can_splice,
+            needs_origin,
+            may_send_copy,
         };
         blocking.find(&path)
     });
+    wait_for(request, cx, call).await
+}
+
+/// Does some work in a folder: at once if the kernel's caches suffice, and otherwise on a thread that may wait.
+async fn on_disk<T: Send + 'static>(
+    request: &Request<'_>,
+    cx: &mut RequestCx,
+    root: &Path,
+    work: impl Fn(Access) -> io::Result<T> + Send + 'static,
+) -> Result<io::Result<T>, Reason> {
+    if let Ok(done) = work(Access::Cached) {
+        return Ok(Ok(done));
+    }
+    let call = Disk::of(root).call(move || work(Access::Blocking));
+    wait_for(request, cx, call).await
+}
+
+async fn wait_for<T>(
+    request: &Request<'_>,
+    cx: &mut RequestCx,
+    mut call: DiskCall<T>,
+) -> Result<io::Result<T>, Reason> {
     cx.wait_for_service(request.route);
     poll_fn(|task| match call.poll(task) {
         Poll::Ready(found) => Poll::Ready(Ok(found)),
         Poll::Pending => cx.poll_limit(task).map(|limit| Err(limit.reason())),
     })
     .await
-}
-
-/// Refuses a file whose own path an earlier route closes.
-fn check_real_path(
-    request: &Request<'_>,
-    cx: &RequestCx,
-    headers: &Headers,
-    path: &str,
-) -> Result<(), Reason> {
-    let Request {
-        view, route, entered, ..
-    } = *request;
-    let real = RequestView {
-        host: entered.host(),
-        path,
-        query: entered.query(),
-        method: &cx.method,
-        headers,
-        client_ip: cx.client_ip,
-        is_https: cx.is_secure(),
-        connection: &view.facts,
-    };
-    match view.listener() {
-        Some(listener) if listener.closes_before(&view.snapshot, route, &real) => Err(Reason::Denied),
-        Some(_) | None => Ok(()),
-    }
 }
 
 /// Reports an error of the folder. To the client, a missing root and a link that leads out are no file.

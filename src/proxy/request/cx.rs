@@ -417,6 +417,15 @@ impl RequestCx {
         }
     }
 
+    /// Counts the request under another route than the one that it has entered.
+    #[cold]
+    pub(crate) fn move_to_route(&mut self, index: u32) {
+        if let Some(route) = self.route() {
+            route.metrics.request_moved(self.worker.id);
+        }
+        self.enter_route(index);
+    }
+
     /// True if the client used `https`.
     pub(crate) fn is_secure(&self) -> bool {
         self.scheme == Scheme::Https

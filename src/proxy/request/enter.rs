@@ -54,15 +54,68 @@ pub(crate) struct Entered {
     pub(crate) seen: HeaderFlags,
     /// Set if a restricting route covers the request in another spelling.
     pub(super) other_spelling: Option<Box<OtherSpelling>>,
+    /// True if that cover was dropped because the request is for a file. It must not reach a cluster, even if the file is gone.
+    pub(crate) is_only_for_file: bool,
 }
 
 impl Entered {
     /// Gives the path the spelling that the rewrite of the request's route expects.
     #[cold]
-    fn respell_for_rewrite(&mut self) {
+    pub(super) fn respell_for_rewrite(&mut self) {
         if let Some(path) = (self.other_spelling.as_ref()).and_then(|spelling| spelling.path_to_rewrite()) {
             self.path = Some(path.into());
             self.is_as_sent = false;
+        }
+    }
+
+    /// The route whose folder has to be looked at before a restricting route may cover the request.
+    pub(super) fn file_route(&self, method: &Method) -> Option<u32> {
+        let route = self.other_spelling.as_ref()?.file_route()?;
+        (matches!(*method, Method::GET | Method::HEAD) && self.upgrade.is_none()).then_some(route)
+    }
+
+    /// Drops the cover of a request that has found a file, and gives it to the route at `index`, which serves that file.
+    #[cold]
+    pub(super) fn keep_for_file(
+        &mut self,
+        view: &ConnectionView,
+        cx: &mut RequestCx,
+        index: u32,
+        headers: &mut Headers,
+    ) {
+        self.other_spelling = None;
+        self.is_only_for_file = true;
+        let Some(route) = view.route(index).filter(|_| cx.route != Some(index)) else {
+            return;
+        };
+        cx.move_to_route(index);
+        let before = cx.edge.take();
+        if let Some(rules) = &route.edge {
+            begin_edge(cx, rules, &self.host, headers);
+        }
+        // These come from headers that have been removed or changed since.
+        if let (Some(edge), Some(before)) = (&mut cx.edge, before) {
+            edge.proxy_credentials = before.proxy_credentials;
+            if !before.edits.cached.is_empty() {
+                edge.edits.cached = before.edits.cached;
+            }
+        }
+        if route.response_headers.uses(TemplateField::Host) {
+            cx.record.host = Some(self.host.clone());
+        }
+    }
+
+    /// The same request for another normalised path.
+    pub(crate) fn with_path(&self, path: &str) -> Self {
+        Self {
+            host: self.host.clone(),
+            path: Some(path.into()),
+            uri: self.uri.clone(),
+            written: None,
+            is_as_sent: false,
+            upgrade: self.upgrade.clone(),
+            other_spelling: None,
+            ..*self
         }
     }
 
@@ -262,8 +315,9 @@ pub(crate) fn enter(
         extended: extended.is_some(),
         seen,
         other_spelling,
+        is_only_for_file: false,
     };
-    if entered.other_spelling.is_some() {
+    if entered.other_spelling.is_some() && entered.file_route(&cx.method).is_none() {
         entered.respell_for_rewrite();
     }
     if is_passed {

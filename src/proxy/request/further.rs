@@ -1,25 +1,26 @@
-//! The restrictions of further routes, for a request that is [another spelling](OtherSpelling) of what a restricting route matches.
+//! The restrictions of further routes, for a request that is another spelling of what a restricting route matches, or that
+//! gets a file which has other URLs.
 //!
 //! A request takes only one route, but it must pass the `allow` and the rate limits of its own route and of each one that covers it.
 
 use bellwether_core::Reason;
+use bytes::Bytes;
+use http::Response;
 
 use super::cx::{RequestCx, RequestPermit};
 use super::{Request, admit};
 use crate::edge::allow;
 use crate::edge::edge_request::EdgeRequest;
-use crate::forward::response_head::ClientResponse;
 use bellwether_headers::Headers;
-use bellwether_snapshot::OtherSpelling;
 
 /// Checks the further routes of a request that its own route has admitted. Returns none if the request may go on.
-pub(super) async fn check(
+pub(crate) async fn check(
     request: &Request<'_>,
     cx: &mut RequestCx,
-    spelling: &OtherSpelling,
+    routes: &[u32],
     headers: &mut Headers,
-) -> Option<Result<ClientResponse, Reason>> {
-    for index in spelling.further_routes() {
+) -> Option<Result<Response<Bytes>, Reason>> {
+    for index in routes {
         let Some(route) = request.view.route(*index) else {
             return Some(Err(Reason::Denied));
         };
@@ -54,7 +55,7 @@ async fn check_one(
     request: &Request<'_>,
     cx: &mut RequestCx,
     headers: &mut Headers,
-) -> Option<Result<ClientResponse, Reason>> {
+) -> Option<Result<Response<Bytes>, Reason>> {
     if let Some(rules) = &request.route.edge
         && let Some(entries) = rules.allow.as_deref()
     {
@@ -62,7 +63,7 @@ async fn check_one(
             return Some(Err(reason));
         }
         if let Err(refusal) = allow::check(request, cx, entries, headers).await {
-            return Some(refusal.respond(cx, headers).map(ClientResponse::Local));
+            return Some(refusal.respond(cx, headers));
         }
     }
     admit::only_rate_limits(request, cx, headers).await.err().map(Err)

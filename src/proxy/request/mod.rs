@@ -8,7 +8,7 @@ pub(crate) mod enter;
 pub(crate) mod extras;
 mod fields;
 pub(crate) mod fleet;
-mod further;
+pub(crate) mod further;
 pub(crate) mod hold;
 mod kubelet;
 pub(crate) mod lost;

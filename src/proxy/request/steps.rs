@@ -11,6 +11,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 
 use super::cx::{RequestCx, RequestPermit};
+use super::enter::Entered;
 use super::view::ConnectionView;
 use super::{Request, admit, enter, extras, fleet, further};
 use crate::edge::{self, challenge};
@@ -77,7 +78,7 @@ async fn answer(
     received: &mut ReceivedRequest<RequestBody>,
     early: &Early,
 ) -> Result<ClientResponse, Reason> {
-    let entered = enter::enter(view, cx, received)?;
+    let mut entered = enter::enter(view, cx, received)?;
     let headers = &mut received.headers;
     let route = cx.route_in(view).ok_or(Reason::NoRoute)?;
     let request = Request {
@@ -90,6 +91,13 @@ async fn answer(
         cx.permit = Some(RequestPermit::new(&entered, headers, None));
     }
     let (Some(target), None) = (route.plain_target(), &entered.other_spelling) else {
+        if let Some(index) = entered.file_route(&cx.method) {
+            let entered = &mut entered;
+            return Box::into_pin(boxed(|| {
+                answer_file_first(view, cx, entered, index, headers, early)
+            }))
+            .await;
+        }
         return Box::into_pin(boxed(|| answer_in_full(&request, cx, headers))).await;
     };
     if !hygiene::may_go_on(&cx.method, headers) {
@@ -99,6 +107,41 @@ async fn answer(
     attempts::attempts(&request, cx, target, headers)
         .await
         .map(ClientResponse::Forwarded)
+}
+
+/// For a request that a restricting route covers, although its own route at `index` may have a file for it. The cover guesses how an
+/// application reads the path, so it applies only if there is no such file: `/login.css` is not `/login`.
+async fn answer_file_first(
+    view: &ConnectionView,
+    cx: &mut RequestCx,
+    entered: &mut Entered,
+    index: u32,
+    headers: &mut Headers,
+    early: &Early,
+) -> Result<ClientResponse, Reason> {
+    let route = view.route(index).ok_or(Reason::NoRoute)?;
+    let literal = Request {
+        view,
+        route,
+        entered,
+        early,
+    };
+    match files::has_file(&literal, cx).await? {
+        true => entered.keep_for_file(view, cx, index, headers),
+        false => entered.respell_for_rewrite(),
+    }
+    let route = cx.route_in(view).ok_or(Reason::NoRoute)?;
+    answer_in_full(
+        &Request {
+            view,
+            route,
+            entered,
+            early,
+        },
+        cx,
+        headers,
+    )
+    .await
 }
 
 /// The general path: the same steps, and all that a route may add to them.
@@ -119,9 +162,9 @@ async fn answer_in_full(
         }
     }
     if let Some(spelling) = &request.entered.other_spelling
-        && let Some(ended) = Box::pin(further::check(request, cx, spelling, headers)).await
+        && let Some(ended) = Box::pin(further::check(request, cx, spelling.further_routes(), headers)).await
     {
-        return ended;
+        return ended.map(ClientResponse::Local);
     }
     if !hygiene::may_go_on(&cx.method, headers) {
         return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));
@@ -129,6 +172,7 @@ async fn answer_in_full(
     // The headers are edited before they are sent; another cluster gets the original ones.
     let kept = route.falls_back_to_cluster().then(|| headers.clone());
     match act(request, cx, headers).await {
+        Err(reason) if kept.is_some() && request.entered.is_only_for_file => Err(reason),
         Err(reason) if route.fallback.is_some() => {
             if let Some(kept) = kept {
                 *headers = kept;

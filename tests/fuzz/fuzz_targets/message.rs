@@ -39,7 +39,7 @@ pub mod request_field;
 pub mod request_id;
 #[path = "../../../src/message/reverse.rs"]
 pub mod reverse;
-#[path = "../../../src/message/rewrite.rs"]
+#[path = "../../../src/message/rewrite/mod.rs"]
 pub mod rewrite;
 #[path = "../../../src/message/template.rs"]
 pub mod template;

@@ -5,6 +5,7 @@ pub(crate) mod allow;
 mod buffering;
 pub(crate) mod claims;
 mod compression;
+mod file_aliases;
 mod files;
 mod forward_auth;
 pub(crate) mod jwt;

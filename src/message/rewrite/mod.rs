@@ -5,6 +5,11 @@
 //! that would have been refused in a request, and a capture that makes a dot segment is refused. `host` is a literal or contains the endpoint, which is known only after one has
 //! been picked, so it is filled in for each attempt.
 
+mod inverse;
+
+#[doc(hidden)]
+pub use inverse::InverseRewrite;
+
 use regex_automata::meta;
 use regex_syntax::hir::{Hir, HirKind, Look};
 use smallvec::SmallVec;
