@@ -188,6 +188,7 @@ impl Supervisor {
         if let Some(compiled) = &compiled {
             compile::check_same_store(&current, &compiled.snapshot, &document, &mut diagnostics);
             copies::check_same_folders(&current, &compiled.snapshot, &document, &mut diagnostics);
+            compiled.plan.check_emptied_paths(&self.plan, &mut diagnostics);
             copies::inherit(&current, &compiled.snapshot);
             replicas::check_reload(&current, &compiled.snapshot, &document, &mut diagnostics);
             registry_move::check_reload(&current, &compiled.snapshot, &document, &mut diagnostics);

@@ -19,6 +19,7 @@ mod consul;
 mod database;
 pub mod diff;
 mod edge;
+mod empty_paths;
 mod expectations;
 mod fleet;
 mod health_check;
@@ -340,6 +341,8 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
     let session_keys = session::keys(&cx);
     let certificates = std::mem::take(&mut cx.certificates);
     let mesh = mesh::plan(&cx);
+    let empty_paths = empty_paths::all(&cx);
+    let access_files = cx.access_files.planned();
     let all_clusters: Box<[_]> = clusters.iter().map(|made| Arc::clone(&made.cluster)).collect();
     let options = plan::OptionsByName::of(&all_clusters);
     let compiled = Compiled {
@@ -388,6 +391,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             runtime: runtime(document),
             outline: diff::Outline::of(document),
             baseline: None,
+            empty_paths,
             pattern_bytes: cx.shared.pattern_bytes,
             options,
             flow_control: document.effective.runtime.flow_control.value.clone(),

@@ -65,6 +65,7 @@ pub struct Plan {
     pub baseline: Option<config::partial::Baseline>,
     pub(crate) options: OptionsByName,
     pub(crate) has_self_health: bool,
+    pub(crate) empty_paths: Vec<super::empty_paths::EmptyPath>,
     pub(crate) flow_control: config::process::FlowControl,
     pub(crate) inputs: PlanInputs,
 }

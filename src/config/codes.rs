@@ -191,6 +191,10 @@ pub const CODES: &[(&str, &str)] = &[
         "E0635",
         "A `fallback` lists statuses, but has no `direct_response` to use as the error page.",
     ),
+    (
+        "E0636",
+        "A reload would leave a route with `allow` without a path to protect.",
+    ),
     ("E0640", "An `acme` setting cannot be used."),
     (
         "E0641",

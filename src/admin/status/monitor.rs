@@ -78,6 +78,7 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     findings.extend(notices::of_capture());
     findings.extend(notices::of_log(snapshot));
     findings.extend(notices::of_access_files(context));
+    findings.extend(context.kept.status.configuration.lock().iter().cloned());
     findings.extend(harm::findings(&agenda, now));
     super::overload::add_to(&mut findings, &agenda, now);
     judge_by_clients(&mut findings);

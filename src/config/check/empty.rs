@@ -67,7 +67,12 @@ fn routes(config: &Config, out: &mut Diagnostics) {
     for (index, route) in config.routes.iter().enumerate() {
         let listeners = empty(route.listeners.as_ref()).map(|at| ("listeners", at));
         if let Some((key, at)) = listeners.or_else(|| empty_condition(&route.matches, &out.sources)) {
-            let effect = format!("route `{}` admits no request", config.route_name(index));
+            let name = config.route_name(index);
+            let opens_path = !route.policy.allow.0.is_empty() && key.starts_with("path");
+            let effect = match opens_path {
+                true => format!("the `allow` of route `{name}` protects nothing"),
+                false => format!("route `{name}` admits no request"),
+            };
             warn(
                 key,
                 at,
@@ -85,16 +90,7 @@ pub fn empty_condition(written: &RouteMatch, sources: &SourceFiles) -> Option<(&
     let calls = written.grpc.as_ref().and_then(|grpc| grpc.method.as_ref());
     let lists = [
         ("host", empty(written.host.as_ref())),
-        ("path", empty(written.path.as_ref())),
-        ("path_prefix", empty(written.path_prefix.as_ref())),
-        (
-            "path_regex",
-            written
-                .path_regex
-                .as_ref()
-                .filter(|regex| is_blank(&regex.0))
-                .map(|regex| regex.span),
-        ),
+        written_empty_path(written).map_or(("path", None), |(key, at)| (key, Some(at))),
         (
             "grpc.service",
             written
@@ -120,6 +116,22 @@ pub fn empty_condition(written: &RouteMatch, sources: &SourceFiles) -> Option<(&
         .find_map(|(key, at)| Some((key, at?)))
         .or_else(|| values.find_map(|(_, value)| empty_value(value, sources)))
         .or_else(|| path_without_secret(written, sources))
+}
+
+/// Key and position of a path condition that is empty or has a blank variable, and so misses the paths that it was meant for.
+#[must_use]
+pub fn empty_path(written: &RouteMatch, sources: &SourceFiles) -> Option<(&'static str, Span)> {
+    written_empty_path(written).or_else(|| path_without_secret(written, sources))
+}
+
+fn written_empty_path(written: &RouteMatch) -> Option<(&'static str, Span)> {
+    let regex = written.path_regex.as_ref().filter(|regex| is_blank(&regex.0));
+    let all = [
+        ("path", empty(written.path.as_ref())),
+        ("path_prefix", empty(written.path_prefix.as_ref())),
+        ("path_regex", regex.map(|regex| regex.span)),
+    ];
+    all.into_iter().find_map(|(key, at)| Some((key, at?)))
 }
 
 /// A path such as `/hook/${TOKEN}` whose variable is blank. One at the start, as in `${BASE}/api`, may well be.

@@ -38,6 +38,8 @@ mod transactions;
 
 pub use agreement::same_registries;
 pub use empty::empty_condition;
+#[doc(hidden)]
+pub use empty::empty_path;
 pub use identity::{is_workload, misspelled_workloads};
 pub use kubernetes::is_label;
 pub use mesh::is_plain_text_pattern;

@@ -133,6 +133,7 @@ impl Finding {
         match self.cause {
             super::harm::LEVEL_LOWERED => "users may get old data",
             super::drill::DRILL => "this is a simulation",
+            super::empty_path::EMPTY_PATH => "a path may be open to everyone",
             _ => self.impact.words(),
         }
     }

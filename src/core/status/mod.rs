@@ -14,6 +14,7 @@ mod acme;
 mod disagreement;
 mod drill;
 mod dropped;
+mod empty_path;
 mod facts;
 mod finding;
 mod harm;
@@ -48,6 +49,8 @@ pub use acme::DueCertificate;
 pub use disagreement::{endpoints_disagree, suspect_lost_data};
 pub use drill::{drill_finding, mark_drilled};
 pub use dropped::{Dropped, Tally};
+#[doc(hidden)]
+pub use empty_path::empty_path;
 pub use facts::{
     BreakerFacts, ClusterFacts, EndpointFacts, FailureCounts, GRPC_ERROR, LeaderFacts, NO_RESPONSE, PRESENT,
     RouteFacts,

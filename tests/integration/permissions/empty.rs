@@ -3,7 +3,8 @@
 use rustix::process::Signal;
 
 use super::mutual_tls;
-use crate::support::client::ask;
+use crate::status::problem;
+use crate::support::client::{ask, get};
 use crate::support::pki::Authority;
 use crate::support::proxy::{Start, proxy, to};
 use crate::support::upstream::Upstream;
@@ -117,4 +118,60 @@ async fn an_empty_list_of_names_accepts_no_certificate() {
         };
         assert_eq!(asking.await.is_ok(), is_served, "{names}");
     }
+}
+
+/// A route for `/admin` that admits nobody here, above an open one.
+fn protecting(condition: &str, text: &str) -> String {
+    format!(
+        "listeners: {{ web: 127.0.0.1:0 }}\nroutes:\n  \
+         - {{ name: admin, match: {{ {condition} }}, allow: 192.0.2.1, direct_response: {{}} }}\n  \
+         - {{ name: rest, direct_response: {{ body: {text} }} }}\n"
+    )
+}
+
+#[tokio::test]
+async fn a_reload_that_empties_a_protected_path_is_refused() {
+    let start = Start::new(&protecting("path_prefix: [/admin]", "one"));
+    let proxy = start.variable("BLANK", "").start().await;
+    for condition in [
+        "path_prefix: []",
+        "path: []",
+        "path_regex: '${BLANK}'",
+        "path_regex: '/(${BLANK})/.*'",
+    ] {
+        proxy.write(&protecting(condition, "one"));
+        let report = proxy.admin_post("/api/v1/reload", "{}").await.text();
+        assert!(report.contains("E0636"), "{condition}: {report}");
+        assert_eq!(get(proxy.web(), "/admin").await.status, 403, "{condition}");
+    }
+    // A list of blocked paths may be empty, and so may that of a route whose `allow` all later routes have too.
+    let blocking = protecting("path: []", "two").replace(
+        "allow: 192.0.2.1, direct_response: {}",
+        "direct_response: { status: 403 }",
+    );
+    proxy.reload(&blocking).await;
+    assert_eq!(get(proxy.web(), "/admin").await.text(), "two");
+    let opened = blocking.replace("name: rest,", "name: rest, allow: off,");
+    proxy
+        .reload(&(opened + "defaults: { route: { allow: 127.0.0.1 } }\n"))
+        .await;
+    let inheriting = protecting("path: []", "three").replace("allow: 192.0.2.1, ", "");
+    proxy
+        .reload(&(inheriting + "defaults: { route: { allow: 127.0.0.1 } }\n"))
+        .await;
+    assert_eq!(get(proxy.web(), "/admin").await.text(), "three");
+}
+
+#[tokio::test]
+async fn a_proxy_that_starts_with_an_empty_protected_path_reports_it_and_still_reloads() {
+    let proxy = proxy(&protecting("path_prefix: []", "one")).await;
+    assert_eq!(problem(&proxy, "empty_path").await["route"], "admin");
+    proxy.reload(&protecting("path_prefix: []", "two")).await;
+    assert_eq!(get(proxy.web(), "/").await.text(), "two");
+    proxy.reload(&protecting("path_prefix: /admin", "two")).await;
+    eventually_async("the problem ends", || async {
+        let problems = proxy.admin_get("/api/v1/overview").await.json()["problems"].to_string();
+        !problems.contains("empty_path")
+    })
+    .await;
 }
