@@ -328,6 +328,10 @@ pub const CODES: &[(&str, &str)] = &[
         "A restriction probably matches less than intended, as with the literal `*` in `/admin/*`.",
     ),
     (
+        "W0646",
+        "A client can forge an identity header through another route to the same cluster.",
+    ),
+    (
         "W0670",
         "A directory that `files` serves contains the configuration file.",
     ),

@@ -17,6 +17,7 @@ mod edge;
 mod elections;
 mod empty;
 mod fleet;
+mod forged_identity;
 mod headers;
 mod identity;
 mod kubernetes;

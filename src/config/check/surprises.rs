@@ -2,7 +2,7 @@
 //!
 //! Files rely on their meaning, and pipelines on `check --strict`, so these are notices: `check` says what holds and
 //! which line to write, and its exit code does not depend on them. The exception is a condition of a restriction, which leaves
-//! requests unprotected if it matches too little: see [`super::restrictions`].
+//! requests unprotected if it matches too little: see [`super::restrictions`]. So is a [forgeable header](super::forged_identity).
 
 use super::super::cluster::Cluster;
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
@@ -41,6 +41,7 @@ pub fn surprises(document: &Document, out: &mut Diagnostics) {
         only_the_root(last, out);
     }
     super::logins::surprises(config, out);
+    super::forged_identity::check(document, out);
     shared_limits(document, out);
     plain_http(document, out);
 }

@@ -91,6 +91,23 @@ async fn a_client_that_another_entry_admits_cannot_choose_its_identity() {
     assert_eq!(login.requests(), 0);
 }
 
+/// The advice of W0646 works, and `x-forwarded-*` needs none.
+#[tokio::test]
+async fn removing_an_identity_header_by_default_closes_open_routes_and_keeps_the_verified_value() {
+    let (app, login) = (Upstream::named("app"), login_service());
+    let open = guarded(RULE, &app, &[login.address()]);
+    let proxy = proxy(&open).await;
+    get(&proxy, "/plain", FORGED).await;
+    assert_eq!(app.last().fields.get("x-user"), Some("forged"));
+    assert_eq!(app.last().fields.get("x-forwarded-user"), None);
+    let fix = "defaults: { route: { request_headers: { remove: [x-user, x-email] } } }\n";
+    proxy.reload(&(open + fix)).await;
+    get(&proxy, "/plain", FORGED).await;
+    assert!(!app.last().json().contains("forged"));
+    get(&proxy, "/", &format!("cookie: s=ada\r\n{FORGED}")).await;
+    assert_eq!(app.last().fields.all("x-user"), ["ada"]);
+}
+
 over_both!(refusals_are_passed_on_whole_and_a_dead_endpoint_is_retried);
 async fn refusals_are_passed_on_whole_and_a_dead_endpoint_is_retried(version: Version) {
     let (app, login, dead) = (Upstream::named("app"), login_service(), Upstream::refuses());
