@@ -158,7 +158,10 @@ pub(super) fn of_files(route: &Route, view: &RequestView<'_>, usual: &str) -> Op
 fn conditions(rule: &AccessRule) -> String {
     let all = [
         rule.networks.listed().map(|networks| {
-            let networks: Vec<_> = networks.iter().map(ToString::to_string).collect();
+            let networks: Vec<_> = networks
+                .iter()
+                .map(bellwether_route::live_addresses::describe)
+                .collect();
             format!("an address in {}", networks.join(", "))
         }),
         rule.peers.as_ref().map(|peers| {

@@ -95,7 +95,6 @@ impl Supervisor {
             self.sockets.quic.steer();
         }
         self.pending_reload = None;
-        self.retry_access_files(Lifecycle::Stopping);
         bellwether_admin::end_drills(&self.admin);
         self.tell_systemd(|| systemd::stopping("draining"));
         tracing::info!(?min, ?max, "draining");
@@ -290,7 +289,7 @@ impl Supervisor {
                 // Requests still arrive, and endpoints are often replaced at the same time as the proxy.
                 Some(event) = self.inbox.discovery.recv() => self.discovered(event),
                 Some(files) = self.inbox.certificate_files.recv() => self.reload_certificates(&files),
-                Some(file) = self.inbox.access_files.recv() => self.follow_access_file(&file, Lifecycle::Stopping),
+                Some(news) = self.inbox.access_files.recv() => self.access_file_changed(&news, Lifecycle::Stopping),
                 Some(signal) = self.inbox.signals.recv() => {
                     // This can be the first signal, if the drain has another reason.
                     if let Signal::Stop(number) = signal

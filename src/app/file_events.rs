@@ -30,20 +30,61 @@ static DIRECTORIES: Mutex<WatchedDirectories> = Mutex::new(WatchedDirectories {
 });
 
 /// Subscribers by the [`key`] of a directory entry.
-static SUBSCRIBERS: Mutex<BTreeMap<PathBuf, Vec<Arc<Notify>>>> = Mutex::new(BTreeMap::new());
+static SUBSCRIBERS: Mutex<BTreeMap<PathBuf, Vec<Arc<Subscriber>>>> = Mutex::new(BTreeMap::new());
 
 /// Subscription to the events about a set of files. Dropping it ends the watches that no other one needs.
 #[derive(Debug, Default)]
 pub(super) struct FileEvents {
-    /// A single pending notification is enough for any number of events, so this cannot grow.
-    pending: Arc<Notify>,
+    subscriber: Arc<Subscriber>,
     entries: BTreeSet<PathBuf>,
+}
+
+/// What the events have told one subscription.
+#[derive(Debug, Default)]
+pub(super) struct Subscriber {
+    /// A single pending notification is enough for any number of events, so this cannot grow.
+    pending: Notify,
+    writes: Mutex<Writes>,
+}
+
+#[derive(Debug, Default)]
+struct Writes {
+    is_open: bool,
+    was_closed: bool,
+}
+
+impl Subscriber {
+    /// True if a file has been written to, and not been closed since.
+    pub(super) fn has_open_writer(&self) -> bool {
+        self.writes.lock().is_open
+    }
+
+    /// True if a writer has closed or replaced a file since the last call.
+    pub(super) fn take_closed(&self) -> bool {
+        std::mem::take(&mut self.writes.lock().was_closed)
+    }
+
+    fn wake(&self, event: EventMask) {
+        if event.intersects(EventMask::CLOSE_WRITE | EventMask::MOVED_TO) {
+            *self.writes.lock() = Writes {
+                is_open: false,
+                was_closed: true,
+            };
+        } else if event.contains(EventMask::MODIFY) {
+            self.writes.lock().is_open = true;
+        }
+        self.pending.notify_one();
+    }
 }
 
 impl FileEvents {
     /// Waits for an event since the last call.
     pub(super) async fn next(&self) {
-        self.pending.notified().await;
+        self.subscriber.pending.notified().await;
+    }
+
+    pub(super) const fn subscriber(&self) -> &Arc<Subscriber> {
+        &self.subscriber
     }
 
     /// Subscribes to what determines the content of `paths` now. To be called again after each event, because links and
@@ -67,11 +108,11 @@ impl FileEvents {
             subscribers
                 .entry(key(entry))
                 .or_default()
-                .push(Arc::clone(&self.pending));
+                .push(Arc::clone(&self.subscriber));
         }
         for entry in self.entries.difference(&wanted) {
             if let Some(all) = subscribers.get_mut(&key(entry)) {
-                all.retain(|other| !Arc::ptr_eq(other, &self.pending));
+                all.retain(|other| !Arc::ptr_eq(other, &self.subscriber));
                 if all.is_empty() {
                     subscribers.remove(&key(entry));
                 }
@@ -121,7 +162,7 @@ impl WatchedDirectories {
             Some(watcher) => watcher,
             none => none.insert(start_watcher()?),
         };
-        let changes = WatchMask::ALL_EVENTS - WatchMask::ACCESS - WatchMask::OPEN - WatchMask::CLOSE;
+        let changes = WatchMask::ALL_EVENTS - WatchMask::ACCESS - WatchMask::OPEN - WatchMask::CLOSE_NOWRITE;
         let watch = watcher.watches.add(directory, changes)?;
         self.paths
             .entry(watch.clone())
@@ -218,7 +259,7 @@ fn wake_subscribers(event: &Event<&OsStr>) {
             .filter(|(pattern, _)| event.name.is_some_and(|name| glob::matches(pattern, name)));
         // An event about a directory concerns everything below it.
         for subscriber in below(path).chain(patterns).flat_map(|(_, all)| all) {
-            subscriber.notify_one();
+            subscriber.wake(event.mask);
         }
     }
 }

@@ -658,7 +658,7 @@ fn channels(
     let (discovery, discovered) = mpsc::channel(members::BATCH);
     let (config_files, config_changed) = mpsc::channel(4);
     let (certificate_files, certificates_changed) = mpsc::channel(4);
-    let (access_files, access_changed) = mpsc::channel(4);
+    let (access_files, access_changed) = mpsc::channel(256);
     let (replaced, replacements) = mpsc::channel(1);
     let outbox = Outbox {
         discovery,

@@ -59,6 +59,7 @@ impl Supervisor {
             None => (ReloadRequests::new(trigger), None),
         };
         requests.add(answer);
+        tokio::task::block_in_place(|| self.catch_up_with_access_files());
         let report = match tokio::task::block_in_place(|| self.read_and_compile()) {
             Ok(next) => match self.start_new_sources(&next.compiled.plan, waiting) {
                 Some(sources) => {
@@ -308,7 +309,6 @@ impl Supervisor {
         self.listen(fresh);
         // It may never have seen the files as they were read now, and would then miss their return to what it knows.
         self.tasks.watches.stop(&Watched::Config);
-        self.forget_access_files();
         self.reconcile();
     }
 

@@ -19,7 +19,7 @@ use tokio::time::{Instant, Interval};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::access_files::{AccessFiles, Lifecycle};
+use super::access_files::{AccessFiles, AccessNews, Lifecycle};
 use super::acme::AcmeTask;
 use super::checks;
 use super::control_cx::ControlContext;
@@ -154,7 +154,7 @@ pub(super) struct Inbox {
     pub(super) discovery: mpsc::Receiver<DiscoveryEvent>,
     pub(super) config_files: mpsc::Receiver<BTreeSet<PathBuf>>,
     pub(super) certificate_files: mpsc::Receiver<BTreeSet<PathBuf>>,
-    pub(super) access_files: mpsc::Receiver<PathBuf>,
+    pub(super) access_files: mpsc::Receiver<AccessNews>,
     pub(super) signals: mpsc::Receiver<Signal>,
     pub(super) replaced: mpsc::Receiver<Result<u32, NotReplaced>>,
 }
@@ -165,7 +165,7 @@ pub(super) struct Outbox {
     pub(super) discovery: mpsc::Sender<DiscoveryEvent>,
     pub(super) config_files: mpsc::Sender<BTreeSet<PathBuf>>,
     pub(super) certificate_files: mpsc::Sender<BTreeSet<PathBuf>>,
-    pub(super) access_files: mpsc::Sender<PathBuf>,
+    pub(super) access_files: mpsc::Sender<AccessNews>,
     pub(super) replaced: mpsc::Sender<Result<u32, NotReplaced>>,
 }
 
@@ -245,12 +245,11 @@ impl Supervisor {
                 }
                 () = pending_reload::is_due(&mut self.pending_reload) => self.resume_reload(),
                 Some(files) = self.inbox.certificate_files.recv() => self.reload_certificates(&files),
-                Some(file) = self.inbox.access_files.recv() => self.follow_access_file(&file, Lifecycle::Serving),
+                Some(news) = self.inbox.access_files.recv() => self.access_file_changed(&news, Lifecycle::Serving),
                 () = mesh.followed.changed.notified() => self.follow_services(),
                 () = issued.notified() => self.publish_certificates(),
                 _ = second.tick() => {
                     self.await_renewals();
-                    self.retry_access_files(Lifecycle::Serving);
                     self.tend_quic();
                     self.send_status_line(&mut status_line);
                     let snapshot = self.cell.load();

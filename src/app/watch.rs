@@ -4,7 +4,7 @@
 //! A check reads all files, waits for [`WatchOptions::settle`], reads them again, and repeats that until two readings are
 //! equal. Files that differ from the last report are then reported. A pattern of `include` counts as one file, made of all that it matches.
 //!
-//! Invariants: equal content is never reported. A file that is missing, unreadable or empty is only reported on request, because it
+//! Invariants: equal content is never reported. A file that is missing, unreadable or empty is normally not reported, because it
 //! is probably being changed, or was damaged by accident. A file with many events causes at most one reading per
 //! `settle`, and one without events is read every [`WatchOptions::rescan`], in case the events of the kernel do not arrive
 //! (network file systems, no watches left).
@@ -53,8 +53,6 @@ pub struct FileWatch {
     options: WatchOptions,
     /// True if the first check needs no event.
     is_due: bool,
-    /// Time after which a missing, unreadable or empty file is reported; none if it never is.
-    absence: Option<Duration>,
 }
 
 impl FileWatch {
@@ -70,7 +68,6 @@ impl FileWatch {
             files,
             options,
             is_due: false,
-            absence: None,
         }
     }
 
@@ -79,13 +76,6 @@ impl FileWatch {
     pub fn reporting_empty(mut self, paths: &[PathBuf]) -> Self {
         self.files.said.mark_empty(paths);
         self.files.may_be_empty = paths.to_vec();
-        self
-    }
-
-    /// Also reports a file that has been missing, unreadable or empty for this long.
-    #[must_use]
-    pub(super) const fn reporting_absence(mut self, after: Duration) -> Self {
-        self.absence = Some(after);
         self
     }
 
@@ -113,37 +103,25 @@ impl FileWatch {
             mut files,
             options,
             mut is_due,
-            absence,
         } = self;
         loop {
             if !std::mem::take(&mut is_due) {
                 // If there is no event in time, the files are read anyway.
                 _ = timeout_at(Instant::now() + options.rescan, events.next()).await;
             }
-            let mut absent_since = None;
             let changed = loop {
                 let look = tokio::task::spawn_blocking(move || {
                     events.follow(&files.paths());
                     let mut prints = Prints::read(&files.paths());
                     prints.mark_empty(&files.may_be_empty);
-                    let has_absent = absence.is_some() && prints.mark_absent();
-                    (events, files, prints, has_absent)
+                    (events, files, prints)
                 });
-                let (prints, has_absent);
+                let prints;
                 // The closure only reads files, and fails only if the runtime is shutting down.
-                (events, files, prints, has_absent) = match look.await {
+                (events, files, prints) = match look.await {
                     Ok(look) => look,
                     Err(_shut_down) => return,
                 };
-                absent_since =
-                    (has_absent && files.said != prints).then(|| absent_since.unwrap_or_else(Instant::now));
-                if absent_since
-                    .zip(absence)
-                    .is_some_and(|(since, limit)| since.elapsed() < limit)
-                {
-                    tokio::time::sleep(options.settle.max(ABSENCE_CHECK)).await;
-                    continue;
-                }
                 match files.see(prints) {
                     FilesSeen::Moving => tokio::time::sleep(options.settle).await,
                     FilesSeen::Still(changed) => break changed,
@@ -224,17 +202,6 @@ impl Prints {
         }
     }
 
-    /// Gives every file without a hash one that tells an empty file from a missing or unreadable one. True if there was such a file.
-    fn mark_absent(&mut self) -> bool {
-        let mut has_absent = false;
-        for (path, print) in self.0.iter_mut().filter(|(_, print)| print.is_none()) {
-            let is_empty = fs::metadata(path).is_ok_and(|file| file.len() == 0);
-            *print = Some(u128::from(!is_empty));
-            has_absent = true;
-        }
-        has_absent
-    }
-
     fn read(paths: &BTreeSet<PathBuf>) -> Self {
         Self(
             paths
@@ -291,8 +258,6 @@ fn print(path: &Path) -> io::Result<Option<u128>> {
 
 /// Maximum number of bytes that are read of a file.
 const MAX_BYTES: usize = 16 << 20;
-/// Least pause between two looks for a file that is absent.
-const ABSENCE_CHECK: Duration = Duration::from_millis(50);
 
 #[cfg(test)]
 mod tests {
@@ -541,33 +506,6 @@ mod tests {
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "hello").unwrap();
         assert_eq!(changes.recv().await.unwrap(), BTreeSet::from([path]));
-    }
-
-    #[tokio::test]
-    async fn an_absence_is_sent_only_if_it_lasts() {
-        for (patience, is_sent) in [(Duration::from_secs(3600), false), (Duration::ZERO, true)] {
-            let directory = TempDir::new().unwrap();
-            hello(directory.path());
-            let path = directory.path().join("file");
-            let options = WatchOptions {
-                settle: Duration::from_millis(5),
-                ..WatchOptions::default()
-            };
-            let watch = FileWatch::new([path.clone()], options).reporting_absence(patience);
-            let (mut changes, work) = watch.run(CancellationToken::new());
-            tokio::spawn(work);
-            fs::write(&path, "").unwrap();
-            if is_sent {
-                changes.recv().await.unwrap();
-                fs::remove_file(&path).unwrap();
-                changes.recv().await.unwrap();
-            } else {
-                tokio::time::sleep(Duration::from_millis(200)).await;
-                assert!(changes.try_recv().is_err());
-            }
-            fs::write(&path, "world").unwrap();
-            changes.recv().await.unwrap();
-        }
     }
 
     #[tokio::test]

@@ -2,16 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use bellwether_core::spiffe::IdPattern;
-use bellwether_core::status::AccessFallback;
 use http::{HeaderValue, Uri};
 
 use super::sharing::once;
 use super::{CompileContext, tls};
-use bellwether_config::access_files::{describe_lines, readable_lines};
+use bellwether_config::access_files::AccessText;
 use bellwether_config::edge::{AllowEntry, AllowList, ForwardAuth, Jwt};
 use bellwether_config::route::HeaderEdits;
 use bellwether_config::units::{Cidr, FilePath};
@@ -25,7 +23,8 @@ use bellwether_message::users::{BadUserLine, UserFile};
 use bellwether_net::tls::Alpn;
 use bellwether_remote::jwks::JwksSource;
 use bellwether_remote::{Server, Url};
-use bellwether_snapshot::Snapshot;
+use bellwether_route::live_addresses::AddressUse;
+use bellwether_snapshot::access_files::{AccessFile, AccessKind, LiveEntries};
 use bellwether_snapshot::edge::{
     AccessRule, AllowedNetworks, LoginService, PasswordRule, TokenKeys, TokenRule,
 };
@@ -33,12 +32,7 @@ use bellwether_snapshot::options::LoginQuestion;
 
 /// Greatest number of bad lines that are reported for one file.
 const MAX_REPORTED: usize = 10;
-
-/// Files of users with a hash of their text. It is part of the hash of the configuration.
-pub(super) type UserFiles = BTreeMap<PathBuf, (Arc<UserFile>, u64)>;
-
-/// The same for files with the keys of token issuers.
-pub(super) type KeyFiles = BTreeMap<PathBuf, (Arc<IssuerKeys>, u64)>;
+const EXPECTED_KEYS: &str = "save what the issuer's `jwks_uri` returns: JSON with a list `keys`";
 
 /// Clusters of login services, each once. Their routes follow those of the file, in this order.
 pub(super) fn login_clusters(document: &Document) -> Vec<&Sp<String>> {
@@ -50,9 +44,9 @@ pub(super) fn login_clusters(document: &Document) -> Vec<&Sp<String>> {
 }
 
 /// Compiles a list of networks.
-pub(super) fn networks(written: Option<&Many<Cidr>>) -> AllowedNetworks {
+pub(super) fn networks(written: Option<&Many<Cidr>>, cx: &mut CompileContext<'_>) -> AllowedNetworks {
     written.map_or(AllowedNetworks(None), |networks| {
-        AllowedNetworks::indexed(networks.iter().map(|network| network.0))
+        AllowedNetworks::indexed(cx.access_files.entries(networks, AddressUse::Admits))
     })
 }
 
@@ -110,7 +104,7 @@ fn rule(written: &AllowEntry, cx: &mut CompileContext<'_>) -> Option<AccessRule>
         .as_ref()
         .map(|auth| login(auth, cx).ok_or(()));
     Some(AccessRule {
-        networks: networks(written.client_ip.as_deref()),
+        networks: networks(written.client_ip.as_deref(), cx),
         peers: written.peers.as_ref().map(|written| peers(written).into()),
         users: users.transpose().ok()?,
         jwt: jwt.transpose().ok()?,
@@ -119,86 +113,70 @@ fn rule(written: &AllowEntry, cx: &mut CompileContext<'_>) -> Option<AccessRule>
 }
 
 fn users(written: &Sp<FilePath>, cx: &mut CompileContext<'_>) -> Option<PasswordRule> {
-    if !cx.user_files.contains_key(&written.path) {
-        let text = read(written, "use `forward_auth` for this many users", cx)?;
-        let (mut file, bad_lines) = UserFile::parse_usable(&text, &Keyring::secret().ok()?);
-        if !bad_lines.is_empty() {
-            report_bad_lines(written, &bad_lines, cx)?;
+    let file = match cx.access_files.get(AccessKind::Users, &written.path) {
+        Some(file) => file,
+        None => {
+            let text = read(written, "use `forward_auth` for this many users", check_users, cx)?;
+            let secret = Keyring::secret().ok()?;
+            let new = || AccessFile::of_users(&written.path, &written.written, &text, &secret);
+            cx.access_files.add(AccessKind::Users, &written.path, new)
         }
-        if let Some(user) = file.with_md5().next() {
-            let message = format!(
-                "`{}` has MD5 hashes (apr1), which are quick to crack",
-                written.written
-            );
-            let warning = Diagnostic::warning("W0632", message).at(written.span, "");
-            cx.out.push(warning.help(set_again(written, user)));
-        }
-        if let Some(before) = cx
-            .running
-            .and_then(|running| users_in_force(running, &written.written))
-        {
-            file.inherit(before);
-        }
-        let hash = xxhash_rust::xxh3::xxh3_64(text.as_bytes());
-        cx.user_files.insert(written.path.clone(), (Arc::new(file), hash));
-    }
-    let (file, _) = cx.user_files.get(&written.path)?;
+    };
+    let LiveEntries::Users(users) = file.live() else {
+        return None;
+    };
     Some(PasswordRule {
         name: written.written.clone(),
-        file: Arc::clone(file),
+        file: Arc::clone(users),
     })
 }
 
-/// Content of the file with this name in the running configuration.
-fn users_in_force<'a>(running: &'a Snapshot, name: &str) -> Option<&'a UserFile> {
-    let rules = running
-        .routes
-        .iter()
-        .filter_map(|route| route.edge.as_ref()?.allow.as_deref());
-    let mut files = rules.flatten().filter_map(|rule| rule.users.as_ref());
-    files.find(|users| users.name == name).map(|users| &*users.file)
-}
-
-/// None if the lines are errors. Otherwise they only lock their own users out.
-fn report_bad_lines(
-    written: &Sp<FilePath>,
-    lines: &[BadUserLine],
-    cx: &mut CompileContext<'_>,
-) -> Option<()> {
-    let recording = &cx.document.recording;
-    if !recording.tolerates_damage() {
-        for bad in lines.iter().take(MAX_REPORTED) {
+/// Reports the mistakes in a file of users; none if there is an error.
+fn check_users(written: &Sp<FilePath>, text: &str, cx: &mut CompileContext<'_>) -> Option<()> {
+    let (file, bad_lines) = UserFile::parse_usable(text, &[]);
+    if !bad_lines.is_empty() {
+        for bad in bad_lines.iter().take(MAX_REPORTED) {
             cx.out.push(bad_line(written, bad));
         }
         return None;
     }
-    let why = describe_lines(&written.written, lines.iter().map(|bad| (bad.line, bad.why)));
-    let remedy = "Remove these lines, or set their passwords again with `htpasswd -B`. Until then a reload or restart fails.";
-    recording.note_damage(&written.path, &why, remedy, AccessFallback::SkipsLines);
+    if let Some(user) = file.with_md5().next() {
+        let message = format!(
+            "`{}` has MD5 hashes (apr1), which are quick to crack",
+            written.written
+        );
+        let warning = Diagnostic::warning("W0632", message).at(written.span, "");
+        cx.out.push(warning.help(set_again(written, user)));
+    }
     Some(())
 }
 
-/// Text of an access file. `if_large` is the advice for one that is too large.
-fn read(written: &Sp<FilePath>, if_large: &str, cx: &mut CompileContext<'_>) -> Option<String> {
+/// Text of an access file; none if it cannot be read, or fails `check`. `if_large` is the advice for one that is too large.
+fn read(
+    written: &Sp<FilePath>,
+    if_large: &str,
+    check: fn(&Sp<FilePath>, &str, &mut CompileContext<'_>) -> Option<()>,
+    cx: &mut CompileContext<'_>,
+) -> Option<AccessText> {
     let recording = &cx.document.recording;
     let content = recording.access_content(&written.path);
-    let why = match content.bytes() {
-        Ok(bytes) if recording.tolerates_damage() => return Some(readable_lines(bytes)),
-        Err(error) if recording.tolerates_damage() => {
-            let why = format!("{} cannot be read: {error}", written.written);
-            let remedy = "Restore the file, and let the proxy's user read it.";
-            recording.note_damage(&written.path, &why, remedy, AccessFallback::AdmitsNobody);
-            return Some(String::new());
+    let text = content.text();
+    if recording.tolerates_damage() {
+        return Some(text);
+    }
+    if let Ok(bytes) = content.bytes() {
+        recording.note(&written.path, bytes);
+    }
+    let why = match &text {
+        Ok(plain) => return check(written, plain, cx).map(|()| text),
+        Err(why)
+            if content
+                .bytes()
+                .is_err_and(|error| error.kind() == ErrorKind::FileTooLarge) =>
+        {
+            format!("{why}; {if_large}")
         }
-        Ok(bytes) => match bellwether_core::text::decode(bytes) {
-            Ok(text) => {
-                recording.note(&written.path, bytes);
-                return Some(text.into_owned());
-            }
-            Err(_) => "save it as UTF-8".to_owned(),
-        },
-        Err(error) if error.kind() == ErrorKind::FileTooLarge => format!("{error}; {if_large}"),
-        Err(error) => error.to_string(),
+        Err(why) => why.clone(),
     };
     let message = format!("the file `{}` cannot be used", written.written);
     cx.error("E0601", message, written.span, &why);
@@ -262,30 +240,29 @@ fn token(written: &Sp<Jwt>, cx: &mut CompileContext<'_>) -> Option<TokenRule> {
 }
 
 fn key_file(written: &Sp<FilePath>, cx: &mut CompileContext<'_>) -> Option<Arc<IssuerKeys>> {
-    const EXPECTED: &str = "save what the issuer's `jwks_uri` returns: JSON with a list `keys`";
-    if let Some((keys, _)) = cx.key_files.get(&written.path) {
-        return Some(Arc::clone(keys));
-    }
-    let text = read(written, EXPECTED, cx)?;
-    // Emptying the file withdraws all keys. A refusal would keep them in force.
-    let mut keys = match text.trim() {
+    let file = match cx.access_files.get(AccessKind::Keys, &written.path) {
+        Some(file) => file,
+        None => {
+            let text = read(written, EXPECTED_KEYS, check_keys, cx)?;
+            let new = || AccessFile::of_keys(&written.path, &written.written, &text);
+            cx.access_files.add(AccessKind::Keys, &written.path, new)
+        }
+    };
+    let LiveEntries::Keys(keys) = file.live() else {
+        return None;
+    };
+    Some(Arc::clone(keys))
+}
+
+/// Reports the mistakes in a file of keys; none if there is an error.
+fn check_keys(written: &Sp<FilePath>, text: &str, cx: &mut CompileContext<'_>) -> Option<()> {
+    let keys = match text.trim() {
         "" => Some(IssuerKeys::default()),
         json => IssuerKeys::parse(json.as_bytes()),
     };
-    let recording = &cx.document.recording;
-    if keys.is_none() && recording.tolerates_damage() {
-        let why = format!("{} is not a key set", written.written);
-        let remedy = "Save what the issuer's `jwks_uri` returns, which is JSON with a list `keys`.";
-        recording.note_damage(&written.path, &why, remedy, AccessFallback::AdmitsNobody);
-        keys = Some(IssuerKeys::default());
-    }
-    let Some(keys) = keys.map(Arc::new) else {
-        cx.error(
-            "E0602",
-            format!("`{}` is not a key set", written.written),
-            written.span,
-            EXPECTED,
-        );
+    let Some(keys) = keys else {
+        let message = format!("`{}` is not a key set", written.written);
+        cx.error("E0602", message, written.span, EXPECTED_KEYS);
         return None;
     };
     if keys.is_empty() {
@@ -295,10 +272,7 @@ fn key_file(written: &Sp<FilePath>, cx: &mut CompileContext<'_>) -> Option<Arc<I
             warning.help("keys of RSA, P-256, P-384, P-521 and Ed25519 can be used; shared secrets cannot"),
         );
     }
-    let hash = xxhash_rust::xxh3::xxh3_64(text.as_bytes());
-    cx.key_files
-        .insert(written.path.clone(), (Arc::clone(&keys), hash));
-    Some(keys)
+    Some(())
 }
 
 fn key_source(written: &Jwt, cx: &mut CompileContext<'_>) -> Option<JwksSource> {

@@ -9,6 +9,7 @@
 //!
 //! Invariant: if there is an error in the collector, there is no snapshot.
 
+mod access_files;
 mod acme;
 mod allow;
 mod breaker;
@@ -69,6 +70,8 @@ use std::num::NonZero;
 use std::path::Path;
 use std::sync::Arc;
 
+#[doc(hidden)]
+pub use access_files::PlannedAccessFile;
 pub use bellwether_snapshot::Certificates;
 pub use mesh::{MeshPlan, follow_services};
 pub use plan::{
@@ -88,6 +91,7 @@ use bellwether_net::clock::Clock;
 use bellwether_net::tls::{ClientTls, WorkloadIdentity};
 use bellwether_raft::RaftClient;
 use bellwether_remote::fleet::FleetStore;
+use bellwether_snapshot::access_files::AccessKind;
 use bellwether_snapshot::{ClusterId, OverloadSettings, Snapshot, StateStore};
 use bellwether_telemetry::{Bounds, Recorder, RecorderSettings};
 
@@ -138,10 +142,8 @@ struct CompileContext<'a> {
     replicated: Vec<Arc<bellwether_snapshot::replication::ReplicatedCluster>>,
     /// Guarantees for sessions.
     sessions: session::SessionPlans,
-    /// Files of users, collected on the way.
-    user_files: allow::UserFiles,
-    /// Files with the keys of token issuers, collected on the way.
-    key_files: allow::KeyFiles,
+    /// Files of addresses, users and token keys.
+    access_files: access_files::NamedFiles,
     /// Clusters of login services.
     login_clusters: Vec<&'a Sp<String>>,
     /// Clusters to which an inbound listener leads.
@@ -191,8 +193,7 @@ impl<'a> CompileContext<'a> {
             raft: None,
             replicated: Vec::new(),
             sessions: session::SessionPlans::default(),
-            user_files: allow::UserFiles::new(),
-            key_files: allow::KeyFiles::new(),
+            access_files: access_files::NamedFiles::new(document, running),
             login_clusters: allow::login_clusters(document),
             behind_inbound: route::clusters_behind_inbound(document, &workload).collect(),
             behind_tcp: document.config.tcp_clusters().map(|name| name.as_str()).collect(),
@@ -278,8 +279,9 @@ pub fn compile_changes(
     (compiled.plan.pattern_bytes <= sharing::MAX_PATTERN_BYTES).then_some(compiled)
 }
 
-/// Compiles the configuration in force again, given its document with new content for an access file. Nothing else may stand in the
-/// way of a revocation, so response bodies and descriptor sets stay as they were, and the `tests:` are not run.
+/// Compiles the configuration in force again, given its document with new content for an access file. Response bodies and descriptor
+/// sets stay as they were, and the `tests:` are not run. This is for programs that publish snapshots themselves: a running proxy
+/// follows its access files without compiling anything.
 pub fn compile_access_change(
     document: &Document,
     registry: &StateStore,
@@ -299,6 +301,11 @@ pub fn compile_access_change(
     cx.shared.bodies.clone_from(&plan.inputs.bodies);
     cx.shared.descriptor_sets.clone_from(&plan.inputs.descriptor_sets);
     let mut compiled = build(cx, generation)?;
+    for planned in compiled.plan.access_files.values() {
+        if let Some(problem) = planned.file.problem(planned.uses) {
+            document.recording.note_problem(planned.file.path(), problem);
+        }
+    }
     compiled.plan.contents = plan.contents;
     compiled.plan.baseline = kept::baseline(document, &compiled, diagnostics);
     Some(compiled)
@@ -349,7 +356,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
         snapshot: Snapshot {
             generation,
             replication: replication::all(&mut cx),
-            hash: hash(document, &cx.user_files, &cx.key_files),
+            hash: hash(document),
             mask: Arc::new(mask(&routes, &clusters, &cx)),
             listeners: listeners.into(),
             routes: routes
@@ -403,12 +410,12 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
                 .iter()
                 .filter_map(|source| source.path.clone())
                 .collect(),
-            user_files: cx
-                .user_files
-                .into_keys()
-                .chain(cx.key_files.into_keys())
+            user_files: (access_files.keys())
+                .filter(|(kind, _)| *kind != AccessKind::Addresses)
+                .map(|(_, path)| path.clone())
                 .chain(cx.shared.bodies.keys().cloned())
                 .collect(),
+            access_files,
             inputs: plan::PlanInputs {
                 recording: Arc::clone(&document.recording),
                 bodies: cx.shared.bodies,
@@ -557,17 +564,13 @@ pub fn check_restart_only(running: &Plan, next: &Document, diagnostics: &mut Dia
     telemetry::warn_of_restart(running.metrics.as_ref(), next, diagnostics);
 }
 
-fn hash(document: &Document, user_files: &allow::UserFiles, key_files: &allow::KeyFiles) -> Arc<str> {
+/// Access files do not count, because they change while the configuration stays the same.
+fn hash(document: &Document) -> Arc<str> {
     let mut hash = xxhash_rust::xxh3::Xxh3::new();
     for source in document.diagnostics.sources.iter() {
         hash.update(source.text.as_bytes());
         hash.update(&[0]);
     }
-    let of_users = user_files.values().map(|(_, of_text)| of_text);
-    for of_text in of_users.chain(key_files.values().map(|(_, of_text)| of_text)) {
-        hash.update(&of_text.to_le_bytes());
-    }
-    document.recording.hash_addresses(&mut hash);
     format!("{:08x}", hash.digest() >> 32).into()
 }
 

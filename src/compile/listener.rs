@@ -11,7 +11,6 @@ use bellwether_config::diagnostic::{Diagnostic, Span};
 use bellwether_config::listener as written;
 use bellwether_config::units::WordOr;
 use bellwether_config::{Profile, Sp};
-use bellwether_message::forwarded::TrustedProxies;
 use bellwether_message::reply::Detail;
 use bellwether_net::proxy_protocol::Presence;
 use bellwether_net::tls::{AcmeSettings, Alpn};
@@ -91,10 +90,7 @@ fn one(
     let attached: Vec<_> = indices.iter().map(|index| present[*index as usize]).collect();
     let is_inbound = listener.direction.value == written::Direction::Inbound;
     let (timeouts, limits) = (&listener.timeouts, &listener.limits);
-    let networks = listener
-        .trusted_proxies
-        .iter()
-        .flat_map(|networks| networks.iter());
+    let trusted = (cx.access_files).trusted_proxies(listener.trusted_proxies.as_deref());
     let is_sidecar = cx.document.config.profile.value == Profile::Sidecar;
     let trusts_nobody = (listener.trusted_proxies.as_ref()).is_some_and(|networks| networks.is_empty());
     let options = options(listener, &table, &attached, cx);
@@ -118,7 +114,7 @@ fn one(
             written::ProxyProtocolIn::Optional => Some(Presence::Optional),
             written::ProxyProtocolIn::Required => Some(Presence::Required),
         },
-        trusted: TrustedProxies::new(networks.map(|network| network.0))
+        trusted: trusted
             .with_header(listener.client_ip_header.as_ref().map(|name| name.value.clone()))
             .empty_on_purpose(trusts_nobody)
             .with_sidecars(is_sidecar && !trusts_nobody),
@@ -169,7 +165,8 @@ fn options(
 ) -> ListenerOptions {
     let mut options = ListenerOptions::default();
     let accepted = listener.later().accept_from.as_deref();
-    options.accept_from = accepted.map(|networks| Arc::new(super::allow::networks(Some(networks))));
+    options.accept_from = accepted.map(|networks| Arc::new(super::allow::networks(Some(networks), cx)));
+    options.access_files = cx.access_files.all();
     match (&listener.original_destination.value, listener.direction.value) {
         (None, _) => {
             options.postgres =

@@ -11,6 +11,7 @@ use bellwether_config::diagnostic::Diagnostics;
 use bellwether_config::mesh::{MeshMode, ServiceRoute, with_services};
 use bellwether_discovery::kubernetes::CalledPort;
 use bellwether_net::tls::MeshTls;
+use bellwether_route::live_addresses::AddressUse;
 use bellwether_snapshot::caller_rules::CallerRules;
 use bellwether_snapshot::mesh::{Mesh, ServiceRoutes};
 use bellwether_snapshot::{ClusterId, Snapshot, StateStore};
@@ -50,7 +51,7 @@ pub(super) fn settings(cx: &mut CompileContext<'_>) -> Option<Arc<Mesh>> {
     Some(Arc::new(Mesh {
         is_strict: written.mode.value == MeshMode::Strict,
         plain_text: written.plain_text.iter().map(|name| name.value.clone()).collect(),
-        networks: written.networks.iter().map(|network| network.0).collect(),
+        networks: (cx.access_files.entries(&written.networks, AddressUse::Identifies)).into(),
         idle_timeout: written.idle_timeout.value,
         tls: Arc::new(tls.ok()?),
         api: kubernetes::api(
@@ -185,6 +186,7 @@ pub(super) fn follow(
         Workload::Other,
         &mut out,
     );
+    cx.access_files = super::access_files::NamedFiles::new(&extended, Some(snapshot));
     cx.mesh = Some(settings);
     cx.followed = followed.iter().map(|(name, port)| (&**name, port)).collect();
     cx.identity.clone_from(&plan.identity);

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use crate::PlannedAccessFile;
 use crate::diff::Outline;
 use bellwether_cluster::{Cluster, ClusterOptions, probe};
 use bellwether_config as config;
@@ -21,6 +22,7 @@ use bellwether_discovery::DiscoverySource;
 use bellwether_net::Address;
 use bellwether_net::tls::{ServerTls, WorkloadIdentity};
 use bellwether_snapshot::Certificates;
+use bellwether_snapshot::access_files::AccessKey;
 use bellwether_telemetry::{AccessOutput, LogFormat, LogLevel};
 use bellwether_wire::http2::client::Keepalive;
 
@@ -68,9 +70,10 @@ pub struct Plan {
     pub(crate) empty_paths: Vec<super::empty_paths::EmptyPath>,
     pub(crate) flow_control: config::process::FlowControl,
     pub(crate) inputs: PlanInputs,
+    pub(crate) access_files: BTreeMap<AccessKey, PlannedAccessFile>,
 }
 
-/// What a plan was compiled from, so that a change of an access file can be applied whatever has happened to the other files.
+/// What a plan was compiled from, whatever has happened to the files since.
 #[derive(Clone)]
 pub(crate) struct PlanInputs {
     pub(crate) recording: Arc<ConfigRecording>,
@@ -105,6 +108,13 @@ impl Plan {
     #[must_use]
     pub fn recording(&self) -> &ConfigRecording {
         &self.inputs.recording
+    }
+
+    /// The access files that are to be followed.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn access_files(&self) -> &BTreeMap<AccessKey, PlannedAccessFile> {
+        &self.access_files
     }
 
     /// Keys that are written for a cluster.

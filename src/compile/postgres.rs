@@ -41,12 +41,12 @@ pub(super) fn connections(
             },
             on_leader_change: OnLeaderChange::Close,
         },
-        allow: networks(&written.allow),
+        allow: networks(&written.allow, cx),
         metrics,
     })
 }
 
-pub(super) fn sessions(written: &ListenerPostgres, cx: &CompileContext<'_>) -> Postgres {
+pub(super) fn sessions(written: &ListenerPostgres, cx: &mut CompileContext<'_>) -> Postgres {
     let mut settings = Postgres::default();
     let users = written.users.iter().flat_map(|users| users.iter());
     settings.users = users
@@ -56,9 +56,9 @@ pub(super) fn sessions(written: &ListenerPostgres, cx: &CompileContext<'_>) -> P
     settings.breaker = breaker::of_postgres(written, cx);
     let roles = written.later().allow_roles.iter().flat_map(|roles| roles.iter());
     settings.roles = roles
-        .map(|(role, allowed)| (role.value.clone(), networks(allowed)))
+        .map(|(role, allowed)| (role.value.clone(), networks(allowed, cx)))
         .collect();
-    settings.trust = (written.later().trust.as_ref()).map(|trusted| allow::networks(Some(trusted)));
+    settings.trust = (written.later().trust.as_ref()).map(|trusted| allow::networks(Some(trusted), cx));
     settings.pool = written.later().pool.value.as_ref().map(|written| {
         let mut pool = PoolSettings::default();
         (pool.size, pool.wait) = (written.size.value as usize, written.wait.value);
@@ -67,8 +67,8 @@ pub(super) fn sessions(written: &ListenerPostgres, cx: &CompileContext<'_>) -> P
     settings
 }
 
-fn networks(allowed: &AllowList<Cidr>) -> AllowedNetworks {
-    allow::networks(Some(&allowed.0).filter(|networks| !networks.is_empty()))
+fn networks(allowed: &AllowList<Cidr>, cx: &mut CompileContext<'_>) -> AllowedNetworks {
+    allow::networks(Some(&allowed.0).filter(|networks| !networks.is_empty()), cx)
 }
 
 pub(super) fn captured(cx: &mut CompileContext<'_>) -> Option<CapturedPostgres> {

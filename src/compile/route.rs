@@ -25,6 +25,7 @@ use bellwether_message::redirect::{Redirect, RedirectError, RedirectSettings};
 use bellwether_message::reverse::ReverseMode;
 use bellwether_message::rewrite::{PathRewrite, Rewrite, RewriteError};
 use bellwether_message::{path, readings};
+use bellwether_route::live_addresses::AddressUse;
 use bellwether_route::{
     ConnectionMatch, GrpcMatch, HostPattern, HostPatternError, MatchSettings, PathMatch, Pattern,
     PatternInput, ValueMatch,
@@ -168,7 +169,10 @@ fn one(
     cx: &mut CompileContext<'_>,
 ) -> Option<CompiledRoute> {
     let name = name(index, route);
-    let matches = matches(&route.matches, policy.grpc_web.value, cx);
+    let matches = matches(&route.matches, policy.grpc_web.value, cx).map(|matches| MatchSettings {
+        client_ip: matched_clients(route, policy, cx),
+        ..matches
+    });
     let response_headers = policy::edits(policy.response_headers.as_ref(), cx);
     let request_headers = policy::edits(policy.request_headers.as_ref(), cx);
     let action = super::replication::action(route, policy, cx)
@@ -299,6 +303,27 @@ fn chosen(written: &Sp<Option<WordOr<Auto, Duration>>>, own: Option<Duration>) -
     }
 }
 
+/// The entries of `match.client_ip`. What the route does to these clients decides what is safe while their file is damaged.
+fn matched_clients(
+    route: &written::Route,
+    policy: &Policy,
+    cx: &mut CompileContext<'_>,
+) -> Vec<ipnet::IpNet> {
+    let Some(written) = &route.matches.client_ip else {
+        return Vec::new();
+    };
+    let refuses = (route.direct_response.as_ref()).is_some_and(|response| response.status.value >= 400);
+    let restricts =
+        route.redirect.is_some() || !policy.allow.0.is_empty() || policy.rate_limit.value.is_some();
+    let used = match (refuses, restricts) {
+        (true, _) => AddressUse::Blocks,
+        (false, true) => AddressUse::Identifies,
+        (false, false) => AddressUse::Admits,
+    };
+    cx.access_files.entries(written, used)
+}
+
+/// All conditions but `client_ip`, which only routes have.
 pub(super) fn matches(
     written: &Sp<written::RouteMatch>,
     grpc_web: bool,
@@ -347,8 +372,6 @@ pub(super) fn matches(
             .map(|method| method.value.clone())
             .collect(),
     });
-    let networks = written.client_ip.iter().flat_map(|networks| networks.iter());
-    matches.client_ip = networks.map(|network| network.0).collect();
     matches.connection = connection_match(written);
     meaning::values(written, cx);
     fine.then_some(matches)

@@ -26,7 +26,7 @@ pub(super) fn settings(
             policy: policy::consistency(&written.consistency),
             on_leader_change: written.on_leader_change.value,
         },
-        allow: allow::networks(Some(&written.allow.0).filter(|networks| !networks.is_empty())),
+        allow: allow::networks(Some(&written.allow.0).filter(|networks| !networks.is_empty()), cx),
         metrics: cx.registry.recorder().tcp(name),
     })
 }

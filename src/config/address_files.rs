@@ -1,125 +1,27 @@
-//! Files of addresses: `${file:PATH}` in a list of address blocks stands for all the blocks in that file, one on each line.
+//! Files of addresses: `${file:PATH}` in a list of address blocks refers to the addresses in that file.
 //!
-//! Invariant: damage never lets more clients in. Most lists admit their addresses, so they lose what cannot be read. A blocklist would
-//! open that way, and so could `trusted_proxies`, because rules would take the load balancer for the client. These two keep their
-//! earlier addresses until the file is whole again.
+//! A document holds one placeholder for each such item, however long the file is. The recording knows which file it stands for, and
+//! the compiler puts a reference to that file in its place.
 
-use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 
-use bellwether_core::status::AccessFallback;
 use ipnet::IpNet;
 
-use super::Config;
-use super::access_files::{AccessContent, AccessInputs, describe_lines, readable_lines};
+use super::access_files::{AccessContent, AddressFileMentions};
+use super::address_list::{AddressList, FlawKind};
 use super::diagnostic::{Diagnostic, SourceFiles};
 use super::interpolate;
-use super::table::{Cx, Many, Sp};
+use super::table::{Cx, Many};
 use super::units::Cidr;
 use super::yaml::{Node, NodeKind};
 
-/// Stands for a file without any address, because an empty list means "everybody" for some keys. No client is in this block: an
-/// IPv4-mapped address counts as IPv4.
-const NOBODY: IpNet = IpNet::new_assert(IpAddr::V6(Ipv4Addr::UNSPECIFIED.to_ipv6_mapped()), 128);
 /// Greatest number of errors and of warnings that are reported for one file.
 const MAX_REPORTED: usize = 10;
-const NOT_A_BLOCK: &str = "is not an address block";
-const ONE_PER_LINE: &str = "Write one address or block on each line, and start comments with `#`.";
 
-/// The parsed content of a file of addresses.
-#[derive(Debug, Default)]
-pub(crate) struct AddressFile {
-    /// Name of the file, as written.
-    name: String,
-    pub(crate) listed: Vec<IpNet>,
-    bad_lines: Vec<usize>,
-    /// Lines such as `10.1.2.3/8`, which list more than they seem to.
-    wide_lines: Vec<usize>,
-    /// Why the file could not be read.
-    error: Option<String>,
-    /// True for a file without a single byte, which is what a failed download leaves behind.
-    is_blank: bool,
-}
-
-impl AddressFile {
-    fn parse(name: &str, content: &AccessContent) -> Self {
-        let mut file = Self {
-            name: name.to_owned(),
-            ..Self::default()
-        };
-        let bytes = match content.bytes() {
-            Ok(bytes) => bytes,
-            Err(error) => {
-                file.error = Some(error.to_string());
-                return file;
-            }
-        };
-        file.is_blank = bytes.is_empty();
-        for (number, line) in (1..).zip(readable_lines(bytes).lines()) {
-            let entry = line.split('#').next().unwrap_or_default().trim();
-            if entry.is_empty() {
-                continue;
-            }
-            let Ok(block) = entry
-                .parse::<IpAddr>()
-                .map(IpNet::from)
-                .or_else(|_| entry.parse())
-            else {
-                file.bad_lines.push(number);
-                continue;
-            };
-            if block != block.trunc() {
-                file.wide_lines.push(number);
-            }
-            file.listed.push(block.trunc());
-        }
-        file
-    }
-
-    /// What keeps the file from being used as a whole, the remedy, and the effect on a list that admits its addresses.
-    fn damage(&self) -> Option<(String, &'static str, AccessFallback)> {
-        if let Some(error) = &self.error {
-            let why = format!("{} cannot be read: {error}", self.name);
-            let remedy = "Restore the file, and let the proxy's user read it.";
-            return Some((why, remedy, AccessFallback::AdmitsNobody));
-        }
-        let lines = self.bad_lines.iter().map(|line| (*line, NOT_A_BLOCK));
-        (!self.bad_lines.is_empty()).then(|| {
-            (
-                describe_lines(&self.name, lines),
-                ONE_PER_LINE,
-                AccessFallback::SkipsLines,
-            )
-        })
-    }
-
-    /// Reports the flaws of the file to `check`, a start or a reload. The lines are not quoted, because a file that was named by
-    /// mistake may contain secrets.
-    fn report(&self, node: &Node, cx: &mut Cx<'_>) {
-        let name = &self.name;
-        if let Some(error) = &self.error {
-            let message = format!("the file `{name}` cannot be used");
-            cx.out
-                .push(Diagnostic::error("E0310", message).at(node.span, error.clone()));
-        }
-        for line in self.bad_lines.iter().take(MAX_REPORTED) {
-            let error = Diagnostic::error("E0308", format!("line {line} of `{name}` {NOT_A_BLOCK}"));
-            let help =
-                "write one address or block on each line, such as 10.0.0.0/8, and start comments with `#`";
-            cx.out.push(error.at(node.span, "").help(help));
-        }
-        for line in self.wide_lines.iter().take(MAX_REPORTED) {
-            let message = format!("line {line} of `{name}` has bits set beyond its length");
-            let help = "the whole block counts; remove the length if you mean a single address";
-            cx.out
-                .push(Diagnostic::warning("E0308", message).at(node.span, "").help(help));
-        }
-    }
-}
-
-/// The blocks that an item of a list stands for; none unless it names a file.
+/// The placeholder for an item of a list; none unless the item names a file.
 pub(crate) fn expand(node: &Node, cx: &mut Cx<'_>) -> Option<Vec<Cidr>> {
     let NodeKind::Scalar(scalar) = &node.kind else {
         return None;
@@ -131,123 +33,84 @@ pub(crate) fn expand(node: &Node, cx: &mut Cx<'_>) -> Option<Vec<Cidr>> {
     let path = interpolate::file_path(name, node.span, cx);
     let reader = cx.reader;
     let access = &reader.inputs.access;
-    let is_watched = match &access.earlier {
-        Some(earlier) => earlier.contains_key(&path),
-        // A pipe can be read only once, and a missing file gets its error, as in any other value.
-        None => access.contents.has(&path) || path.is_file(),
-    };
-    if !is_watched {
+    // A pipe can be read only once, and a missing file gets its error, as in any other value.
+    if !access.addresses.has(&path) && (access.is_tolerant || !path.is_file()) {
         return None;
     }
-    let parse = |path: &Path| Arc::new(AddressFile::parse(name, &access.content(path)));
-    let file = access.addresses.get(&path, parse);
-    if access.earlier.is_none() {
-        file.report(node, cx);
+    let read = |path: &Path| {
+        Arc::new(AddressList::first(
+            name,
+            &AccessContent::read_addresses(path).text(),
+        ))
+    };
+    let list = access.addresses.get(&path, read);
+    if !access.is_tolerant {
+        report(&list, node, cx);
     }
     cx.out.sources.noted.paths.push(node.span);
-    let mut named_at = access.named_at.lock().unwrap_or_else(PoisonError::into_inner);
-    named_at.insert(node.span, path);
-    let blocks = match file.listed.is_empty() {
-        true => vec![Cidr(NOBODY)],
-        false => file.listed.iter().copied().map(Cidr).collect(),
-    };
-    Some(cx.public(node, blocks))
+    let mut mentions = access.mentions();
+    mentions.names.insert(node.span, name.to_owned());
+    let placeholder = placeholder(&path, &mut mentions);
+    Some(cx.public(node, vec![Cidr(placeholder)]))
+}
+
+/// A block that has no client and that nobody can configure, because IPv4-mapped addresses count as IPv4. It depends on the path, so
+/// that a reload reports a route as changed when it names another file.
+fn placeholder(path: &Path, mentions: &mut AddressFileMentions) -> IpNet {
+    let mut hasher = DefaultHasher::new();
+    loop {
+        path.hash(&mut hasher);
+        // The first two bits keep it apart from the mapped addresses that compiled lists use.
+        let address = Ipv4Addr::from_bits((0b10 << 30) | (hasher.finish() as u32 >> 2));
+        let block = IpAddr::from(address.to_ipv6_mapped()).into();
+        if mentions
+            .placeholders
+            .entry(block)
+            .or_insert_with(|| path.to_owned())
+            == path
+        {
+            return block;
+        }
+    }
+}
+
+/// Reports the flaws of a file to `check`, a start or a reload. The lines are not quoted, because a file that was named by mistake may
+/// contain secrets.
+fn report(list: &AddressList, node: &Node, cx: &mut Cx<'_>) {
+    let name = list.name();
+    if let Err(error) = list.text() {
+        let message = format!("the file `{name}` cannot be used");
+        cx.out
+            .push(Diagnostic::error("E0310", message).at(node.span, error.clone()));
+    }
+    let (errors, doubts): (Vec<_>, Vec<_>) =
+        (list.flaws().iter().copied()).partition(|flaw| matches!(flaw.kind, FlawKind::Unusable(_)));
+    for flaw in [errors, doubts]
+        .iter()
+        .flat_map(|flaws| flaws.iter().take(MAX_REPORTED))
+    {
+        let message = format!("line {} of `{name}` {}", flaw.line, flaw.kind.why());
+        let (found, help) = match flaw.kind {
+            FlawKind::Unusable(_) => (
+                Diagnostic::error("E0308", message),
+                "write one address, block or range on each line, such as 10.0.0.0/8, and start comments with `#`",
+            ),
+            FlawKind::KnownWide | FlawKind::NewWide => (
+                Diagnostic::warning("E0308", message),
+                "the whole block counts, unless it is added while the proxy runs; write its first address, or remove the length if \
+                 you mean a single address",
+            ),
+            FlawKind::Huge | FlawKind::Cut => (
+                Diagnostic::warning("E0308", message),
+                "the line is skipped; complete it, or write the first address of the block if you mean one of this size",
+            ),
+        };
+        cx.out.push(found.at(node.span, "").help(help));
+    }
 }
 
 /// True if the list has addresses from a file, which can change at any time.
 pub(crate) fn has_file(list: &Many<Cidr>, sources: &SourceFiles) -> bool {
     list.iter()
         .any(|block| sources.slice(block.span).contains("${file:"))
-}
-
-/// In a tolerant reading, gives blocklists and `trusted_proxies` the earlier addresses of damaged files, and notes the damage.
-pub(crate) fn contain_damage(config: &mut Config, access: &AccessInputs) {
-    if access.earlier.is_none() {
-        return;
-    }
-    // Only the first note about a file counts, and a closed listener matters more than what other lists keep of that file.
-    for listener in &config.listeners.value.entries {
-        if let Some(list) = &listener.value.value.later().accept_from {
-            note_emptied(&list.value, access);
-        }
-    }
-    for route in &mut config.routes.value.0 {
-        let route = &mut route.value;
-        let is_blocklist =
-            (route.direct_response.as_ref()).is_some_and(|response| response.status.value >= 400);
-        if is_blocklist && let Some(list) = &mut route.matches.value.client_ip {
-            keep_earlier(&mut list.value, access);
-        }
-    }
-    for listener in &mut config.listeners.value.entries {
-        if let Some(list) = &mut listener.value.value.trusted_proxies {
-            keep_earlier(&mut list.value, access);
-        }
-    }
-    for (path, file) in access.addresses.all() {
-        if let Some((why, remedy, fallback)) = file.damage() {
-            access.note_damage(&path, &why, remedy, fallback);
-        }
-    }
-}
-
-/// Notes the files of `accept_from` that are missing or completely empty.
-fn note_emptied(list: &Many<Cidr>, access: &AccessInputs) {
-    let named_at = access.named_at.lock().unwrap_or_else(PoisonError::into_inner);
-    let files = access.addresses.all();
-    let places: BTreeSet<_> = list.iter().map(|block| block.span).collect();
-    for path in places.iter().filter_map(|span| named_at.get(span)) {
-        if let Some(file) = files
-            .get(path)
-            .filter(|file| file.is_blank || file.error.is_some())
-        {
-            let why = format!(
-                "{} is empty or cannot be read, so `accept_from` has none of its addresses",
-                file.name
-            );
-            access.note_damage(path, &why, "Restore the file.", AccessFallback::AdmitsNobody);
-        }
-    }
-}
-
-fn keep_earlier(list: &mut Many<Cidr>, access: &AccessInputs) {
-    let named_at = access.named_at.lock().unwrap_or_else(PoisonError::into_inner);
-    let places: BTreeSet<_> = list.iter().map(|block| block.span).collect();
-    let mut blocks = list.to_vec();
-    for span in places {
-        let Some(path) = named_at.get(&span) else { continue };
-        let kept = kept_addresses(path, access).unwrap_or_default();
-        blocks.extend(kept.iter().map(|block| Sp {
-            value: Cidr(*block),
-            span,
-            key: span,
-        }));
-    }
-    *list = Many::new(blocks);
-}
-
-/// The addresses that a file has lost while it is damaged; none if it is whole.
-fn kept_addresses(path: &Path, access: &AccessInputs) -> Option<Arc<[IpNet]>> {
-    let file = access.addresses.all().remove(path)?;
-    let earlier = access.earlier.as_ref()?.get(path)?;
-    let (why, remedy) = match file.damage() {
-        Some((why, remedy, _)) => (why, remedy),
-        None if file.is_blank && !earlier.is_empty() => (
-            format!(
-                "{} has become completely empty, as after a failed download",
-                file.name
-            ),
-            "Restore the file. To clear the list on purpose, leave a comment or an empty line in it.",
-        ),
-        None => return None,
-    };
-    access.note_damage(path, &why, remedy, AccessFallback::KeepsAddresses);
-    Some(access.kept.get(path, |_| {
-        let listed: BTreeSet<_> = file.listed.iter().collect();
-        earlier
-            .iter()
-            .filter(|block| !listed.contains(block))
-            .copied()
-            .collect()
-    }))
 }

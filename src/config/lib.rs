@@ -10,8 +10,12 @@
 //!
 //! Invariant: nothing here opens a socket; only files that the configuration names are read.
 
+mod access_damage;
 pub mod access_files;
+mod access_text;
 mod address_files;
+mod address_lines;
+mod address_list;
 pub mod advice;
 mod by_preset;
 pub mod check;

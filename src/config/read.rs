@@ -17,7 +17,7 @@ use super::process::Admin;
 use super::shown_defaults::MarkedLines;
 use super::table::{Cx, Lower};
 use super::yaml::{self, Allowance, Key, Node, NodeKind};
-use super::{Config, Document, address_files, advice, check, effective, foreign_files, glob, invisible};
+use super::{Config, Document, advice, check, effective, foreign_files, glob, invisible};
 use crate::{Advice, Cause};
 
 /// Maximum number of files of one configuration.
@@ -161,7 +161,6 @@ impl ConfigRecording {
         let mut cx = Cx::new(&mut out, &self.reader);
         if let Some(mut config) = Config::lower(&root, &mut cx) {
             drop(root);
-            address_files::contain_damage(&mut config, &self.reader.inputs.access);
             out.secrets.publish_names(&config);
             effective::apply_profile(&mut config);
             let effective = effective::resolve(&config, &mut out);

@@ -30,6 +30,7 @@ const SHARES: &str = "weighted_clusters";
 pub fn yaml(document: &Document, only: Option<&str>, origin: bool) -> Result<String, String> {
     let mut writer = Writer {
         found: &document.diagnostics,
+        address_files: document.recording.address_file_names(),
         origin,
         anchors: HashMap::new(),
         is_whole: false,
@@ -246,6 +247,8 @@ fn own_keys(own: &impl Lower) -> OwnKeys {
 
 struct Writer<'a> {
     found: &'a Diagnostics,
+    /// The file of addresses that is named at each position. The document has only a placeholder there.
+    address_files: HashMap<Span, String>,
     origin: bool,
     /// Values that were set aside, by their position.
     anchors: HashMap<Span, Anchor>,
@@ -539,6 +542,9 @@ impl Writer<'_> {
                 .map(|(item, span)| self.scalar(item, *span))
                 .collect()
         };
+        if let (ShownValue::Text(_), Some(name)) = (shown, self.address_files.get(&span)) {
+            return quoted(&format!("${{file:{}}}", self.seen_from_main(name, span)));
+        }
         match (shown, self.found.secrets.shown(span)) {
             (ShownValue::List(items), _) => format!("[{}]", all(items).join(", ")),
             (ShownValue::Json(parts), _) => all(parts).concat(),

@@ -1003,6 +1003,15 @@ fn parse_host(host: &str) -> Result<Option<ConfigHost>, String> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Cidr(pub ipnet::IpNet);
 
+impl Cidr {
+    /// The block, as IPv4 if it consists of IPv4-mapped addresses.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn canonical(block: ipnet::IpNet) -> Self {
+        Self(bellwether_route::address_set::canonical(block))
+    }
+}
+
 impl Lower for Cidr {
     fn ty() -> FieldType {
         text_type("address block", "", "10.0.0.0/8")
@@ -1013,7 +1022,7 @@ impl Lower for Cidr {
     fn lower(node: &Node, cx: &mut Cx<'_>) -> Option<Self> {
         let text = text(node, &Self::ty(), cx)?;
         if let Ok(ip) = text.parse::<IpAddr>() {
-            return Some(cx.public(node, Self(ipnet::IpNet::from(ip))));
+            return Some(cx.public(node, Self::canonical(ip.into())));
         }
         match text.parse::<ipnet::IpNet>() {
             Ok(net) => {
@@ -1025,7 +1034,7 @@ impl Lower for Cidr {
                         ),
                     );
                 }
-                Some(cx.public(node, Self(net.trunc())))
+                Some(cx.public(node, Self::canonical(net.trunc())))
             }
             Err(_) => {
                 let label = match text.split_once('/') {

@@ -16,6 +16,7 @@
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv6Addr};
+use std::sync::Arc;
 
 use bellwether_headers::{AsValue, HeaderFlags, Headers, ValueRef};
 use http::header::{self, HeaderName, HeaderValue};
@@ -37,15 +38,29 @@ pub enum Trust {
     Untrusted,
 }
 
-#[derive(Clone, Debug, Eq)]
-struct NetworkSet(JointPrefixSet<IpNet>);
+/// Addresses of trusted proxies that can change at any time, such as those in a file.
+#[doc(hidden)]
+pub trait ChangingProxies: std::fmt::Debug + Send + Sync {
+    /// True if the address is among them now.
+    fn contains(&self, address: IpAddr) -> bool;
+}
+
+#[derive(Clone, Debug, Default)]
+struct NetworkSet {
+    fixed: JointPrefixSet<IpNet>,
+    changing: Vec<Arc<dyn ChangingProxies>>,
+}
 
 /// `==` of prefix-trie 0.8.4 stops at the end of the shorter set.
 impl PartialEq for NetworkSet {
     fn eq(&self, other: &Self) -> bool {
-        self.0.iter().eq(other.0.iter())
+        let identity = |proxies: &Arc<dyn ChangingProxies>| Arc::as_ptr(proxies).addr();
+        self.fixed.iter().eq(other.fixed.iter())
+            && (self.changing.iter().map(identity)).eq(other.changing.iter().map(identity))
     }
 }
+
+impl Eq for NetworkSet {}
 
 /// Networks whose forwarding fields are accepted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,13 +140,24 @@ const RELAYED: [&str; 7] = [
 impl TrustedProxies {
     /// Trusts these networks.
     pub fn new(networks: impl IntoIterator<Item = IpNet>) -> Self {
-        let networks: JointPrefixSet<_> = networks.into_iter().map(|network| network.trunc()).collect();
+        let networks = NetworkSet {
+            fixed: networks.into_iter().map(|network| network.trunc()).collect(),
+            changing: Vec::new(),
+        };
         Self {
-            networks: (!networks.is_empty()).then(|| Box::new(NetworkSet(networks))),
+            networks: (!networks.fixed.is_empty()).then(|| Box::new(networks)),
             header: None,
             has_sidecars: false,
             is_empty_on_purpose: false,
         }
+    }
+
+    /// Also trusts these proxies.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_changing(mut self, proxies: Arc<dyn ChangingProxies>) -> Self {
+        self.networks.get_or_insert_default().changing.push(proxies);
+        self
     }
 
     /// Takes the client's address from this field alone.
@@ -191,9 +217,10 @@ impl TrustedProxies {
     /// True if an address is in one of the networks. IPv4 addresses from a dual-stack socket count as IPv4.
     pub fn contains(&self, ip: IpAddr) -> bool {
         let ip = ip.to_canonical();
-        self.networks
-            .as_ref()
-            .is_some_and(|networks| networks.0.get_spm(&ip.into()).is_some())
+        self.networks.as_ref().is_some_and(|networks| {
+            networks.fixed.get_spm(&ip.into()).is_some()
+                || networks.changing.iter().any(|proxies| proxies.contains(ip))
+        })
     }
 
     /// Trust in a peer with this address; to be determined once per connection.

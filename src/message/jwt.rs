@@ -3,8 +3,10 @@
 //! Invariant: a token cannot choose the kind of algorithm, which follows from the key alone. No key has `none` or an HMAC.
 //! A key that its issuer has marked for another algorithm or purpose verifies nothing.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use aws_lc_rs::signature::{
     self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
 };
@@ -21,7 +23,10 @@ const GENERAL_TYPES: [&str; 4] = ["jwt", "at+jwt", "jose", "jws"];
 
 /// Public keys of an issuer.
 #[derive(Debug, Default)]
-pub struct IssuerKeys(Vec<IssuerKey>);
+pub struct IssuerKeys {
+    current: ArcSwap<Vec<IssuerKey>>,
+    was_replaced: AtomicBool,
+}
 
 #[derive(Debug)]
 struct IssuerKey {
@@ -126,31 +131,48 @@ impl IssuerKeys {
     /// Parses a key set, without the keys that cannot be used. None if the text is not a key set.
     pub fn parse(json: &[u8]) -> Option<Self> {
         let set: Value = serde_json::from_slice(&bellwether_core::text::utf8(json)).ok()?;
-        Some(Self(
-            set["keys"]
-                .as_array()?
-                .iter()
-                .filter_map(IssuerKey::parse)
-                .collect(),
-        ))
+        let keys = set["keys"].as_array()?.iter().filter_map(IssuerKey::parse);
+        Some(Self {
+            current: ArcSwap::from_pointee(keys.collect()),
+            was_replaced: AtomicBool::new(false),
+        })
+    }
+
+    /// Puts other keys in force for everybody who refers to this set.
+    #[doc(hidden)]
+    pub fn replace(&self, other: &Self) {
+        // Ordering: Release, so that whoever finds the new keys also finds the mark.
+        self.was_replaced.store(true, Ordering::Release);
+        self.current.store(other.current.load_full());
+    }
+
+    /// True if a token that this set has verified may no longer be valid.
+    #[doc(hidden)]
+    pub fn was_replaced(&self) -> bool {
+        self.was_replaced.load(Ordering::Acquire)
     }
 
     /// True if there is no key that can be used.
     pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
+        self.current.load().is_empty()
     }
 
     /// True if a token names a key of this set.
     pub fn knows(&self, token: &BearerToken<'_>) -> bool {
+        Self::is_named(&self.current.load(), token)
+    }
+
+    fn is_named(keys: &[IssuerKey], token: &BearerToken<'_>) -> bool {
         let id = token.key_id();
-        id.is_some() && self.0.iter().any(|key| key.id.as_deref() == id)
+        id.is_some() && keys.iter().any(|key| key.id.as_deref() == id)
     }
 
     /// Verifies the signature of a token. None if it may be that of a key that is not in this set.
     pub fn verify(&self, token: &BearerToken<'_>) -> Option<bool> {
-        let is_known = self.knows(token);
+        let keys = self.current.load();
+        let is_known = Self::is_named(&keys, token);
         // `kid` is optional in keys and in tokens.
-        let keys = self.0.iter().filter(|key| match token.key_id() {
+        let keys = keys.iter().filter(|key| match token.key_id() {
             Some(id) if is_known => key.id.as_deref() == Some(id),
             Some(_) => key.id.is_none(),
             None => true,

@@ -101,6 +101,14 @@ impl PasswordHash {
         )
     }
 
+    /// The part of a password that decides whether it is right.
+    pub(crate) fn significant<'a>(&self, password: &'a [u8]) -> &'a [u8] {
+        match self {
+            Self::Bcrypt(_) => &password[..password.len().min(BCRYPT_READS)],
+            Self::Crypt { .. } => password,
+        }
+    }
+
     /// True if this is the hash of the password. **Blocks** while it is hashed.
     pub(crate) fn matches(&self, password: &[u8]) -> bool {
         let first = |length: usize| &password[..password.len().min(length)];

@@ -1,4 +1,6 @@
 //! Conditions on the client's address: the networks of all routes in one prefix trie.
+//!
+//! A file of addresses changes while the table is in use, so it is searched only for a route that matches otherwise.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -7,37 +9,63 @@ use ipnet::IpNet;
 use prefix_trie::joint::JointPrefixMap;
 
 use super::MatchSettings;
+use super::live_addresses::{is_reference, referenced};
 use super::rows::{RouteSet, Union};
 
 #[derive(Debug)]
 pub(super) struct Clients {
     by_network: JointPrefixMap<IpNet, RouteSet>,
-    /// Routes without a condition on the address.
+    /// Routes without a condition on the address, and those with `files`.
     any: RouteSet,
+    /// The references to files of addresses, by the index of their route.
+    files: BTreeMap<usize, Vec<IpNet>>,
 }
 
 impl Clients {
     /// None if no route has such a condition.
     pub(super) fn new(routes: &[MatchSettings]) -> Option<Self> {
         let mut by_network: BTreeMap<IpNet, Vec<usize>> = BTreeMap::new();
+        let mut files: BTreeMap<usize, Vec<IpNet>> = BTreeMap::new();
         for (index, route) in routes.iter().enumerate() {
             for network in &route.client_ip {
-                by_network.entry(network.trunc()).or_default().push(index);
+                match is_reference(network) {
+                    true => files.entry(index).or_default().push(*network),
+                    false => by_network.entry(network.trunc()).or_default().push(index),
+                }
             }
         }
-        (!by_network.is_empty()).then(|| Self {
+        if by_network.is_empty() && files.is_empty() {
+            return None;
+        }
+        let may_match_any = |index: &usize| routes[*index].client_ip.is_empty() || files.contains_key(index);
+        Some(Self {
             by_network: by_network
                 .into_iter()
                 .map(|(network, routes)| (network, RouteSet::of(routes)))
                 .collect(),
-            any: RouteSet::of((0..routes.len()).filter(|index| routes[*index].client_ip.is_empty())),
+            any: RouteSet::of((0..routes.len()).filter(may_match_any)),
+            files,
         })
     }
 
-    /// Exactly the routes whose condition holds. IPv4 clients of a dual-stack socket count as IPv4.
+    /// The routes whose condition holds, and those that [`Self::confirms`] has to decide about.
     pub(super) fn lookup(&self, client: IpAddr) -> Union<'_> {
-        let mut routes = Union::default();
+        let mut routes = self.listing(client);
         routes.add(&self.any);
+        routes
+    }
+
+    /// True if the condition holds for a route that [`Self::lookup`] has found.
+    pub(super) fn confirms(&self, index: usize, client: IpAddr) -> bool {
+        self.files.get(&index).is_none_or(|files| {
+            files.iter().any(|file| referenced(file, client)) || self.listing(client).contains(index)
+        })
+    }
+
+    /// The routes with a network that has this client. IPv4 clients of a dual-stack socket count as IPv4.
+    #[inline]
+    fn listing(&self, client: IpAddr) -> Union<'_> {
+        let mut routes = Union::default();
         for row in self.by_network.cover_values(&IpNet::from(client.to_canonical())) {
             routes.add(row);
         }

@@ -11,6 +11,8 @@
 //! Paths are compared unchanged, so they must be normalised (dot segments, doubled slashes, needless escapes); the matched path
 //! must be the one that is forwarded.
 
+#[doc(hidden)]
+pub mod address_set;
 mod attached;
 mod case;
 mod clients;
@@ -18,6 +20,8 @@ mod escapes;
 mod host;
 mod key;
 mod literals;
+#[doc(hidden)]
+pub mod live_addresses;
 mod loose_pattern;
 mod path;
 mod pattern;
@@ -185,6 +189,7 @@ impl RouteTable {
                     && self.hosts.confirms(index, route, view.host)
                     && path_matches()
                     && route.rest_matches(view)
+                    && (self.clients.as_ref()).is_none_or(|clients| clients.confirms(index, view.client_ip))
                 {
                     return Some(index);
                 }
@@ -197,7 +202,7 @@ impl RouteTable {
     pub fn client_ip_matches(&self, index: usize, client: IpAddr) -> bool {
         self.clients
             .as_ref()
-            .is_none_or(|clients| clients.lookup(client).contains(index))
+            .is_none_or(|clients| clients.lookup(client).contains(index) && clients.confirms(index, client))
     }
 
     /// True if a route has a condition on the scheme.

@@ -230,7 +230,11 @@ impl MatchSettings {
                 format!("port is {found}, not {}", wanted.join(" or "))
             }
             Mismatch::ClientIp => {
-                let networks: Vec<String> = self.client_ip.iter().map(ToString::to_string).collect();
+                let networks: Vec<String> = self
+                    .client_ip
+                    .iter()
+                    .map(crate::live_addresses::describe)
+                    .collect();
                 format!(
                     "client_ip is {}, not in {}",
                     view.client_ip,
@@ -375,12 +379,11 @@ impl MatchSettings {
     /// True if the condition on the client's address holds.
     #[inline]
     pub fn client_ip_matches(&self, client: IpAddr) -> bool {
-        // IPv4 clients of a dual-stack socket count as IPv4.
         self.client_ip.is_empty()
             || self
                 .client_ip
                 .iter()
-                .any(|net| net.contains(&client.to_canonical()))
+                .any(|entry| crate::live_addresses::covers(entry, client))
     }
 }
 

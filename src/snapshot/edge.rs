@@ -16,6 +16,7 @@ use bellwether_message::jwt::{Audiences, BearerToken, IssuerKeys};
 use bellwether_message::sign_in::SignInPage;
 use bellwether_message::users::UserFile;
 use bellwether_remote::jwks::JwksSource;
+use bellwether_route::live_addresses::{covers, is_reference, referenced};
 
 /// Edge settings of a route.
 #[derive(Debug, Default)]
@@ -100,11 +101,13 @@ impl AllowedNetworks {
     pub const SHORT: usize = 32;
 
     /// Prepares a list for binary search: a long one is sorted, loses the networks that lie within others, and ends with a mark
-    /// that admits nobody. [`Self::listed`] leaves the mark out.
+    /// that admits nobody. [`Self::listed`] leaves the mark out. References to files of addresses come first.
     pub fn indexed(networks: impl IntoIterator<Item = IpNet>) -> Self {
         let mut networks: Vec<_> = networks.into_iter().collect();
         if networks.len() > Self::SHORT {
-            networks.sort_unstable_by_key(|network| (network.network(), network.prefix_len()));
+            networks.sort_unstable_by_key(|network| {
+                (!is_reference(network), network.network(), network.prefix_len())
+            });
             networks.dedup_by(|later, earlier| earlier.contains(&*later));
         }
         if networks.len() > Self::SHORT {
@@ -136,6 +139,11 @@ impl AllowedNetworks {
             return self.admit(client);
         };
         let client = client.to_canonical();
+        let (files, networks) =
+            networks.split_at(networks.iter().take_while(|entry| is_reference(entry)).count());
+        if files.iter().any(|file| referenced(file, client)) {
+            return true;
+        }
         let after = networks.partition_point(|network| network.network() <= client);
         networks[..after]
             .last()
@@ -144,10 +152,9 @@ impl AllowedNetworks {
 
     /// True if a client may come from this address. IPv4 clients of a dual-stack socket count as IPv4.
     pub fn admit(&self, client: IpAddr) -> bool {
-        let client = client.to_canonical();
         self.0
             .as_ref()
-            .is_none_or(|networks| networks.iter().any(|network| network.contains(&client)))
+            .is_none_or(|networks| networks.iter().any(|entry| covers(entry, client)))
     }
 }
 
@@ -188,7 +195,7 @@ pub struct TokenRule {
 pub enum TokenKeys {
     /// Fetched from an address.
     Fetched(Arc<JwksSource>),
-    /// Read from a file, as a part of the configuration.
+    /// Read from a file, and replaced when that changes.
     File(Arc<IssuerKeys>),
 }
 

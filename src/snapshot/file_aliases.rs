@@ -73,14 +73,14 @@ pub struct FileAlias {
 impl ServedFolders {
     /// None if no restriction can tell two URLs of a file apart. `resolve` gives the real path of a folder.
     pub fn new<'a>(
-        routes: impl Iterator<Item = (&'a Arc<Route>, &'a MatchSettings)> + Clone,
+        mut routes: impl Iterator<Item = (&'a Arc<Route>, &'a MatchSettings)> + Clone,
         resolve: impl Fn(&Path) -> Option<PathBuf>,
     ) -> Option<Self> {
         let serving = (routes.clone()).filter_map(|(route, _)| Some((route, &route.files()?.root)));
         serving.clone().next()?;
         let is_selective =
             |matches: &MatchSettings| matches.path != PathMatch::Any || !matches.methods.is_empty();
-        (routes.clone()).find(|(route, matches)| restricts(route) && is_selective(matches))?;
+        routes.find(|(route, matches)| restricts(route) && is_selective(matches))?;
 
         let mut mounts: BTreeMap<PathBuf, Vec<Mount>> = BTreeMap::new();
         for (route, root) in serving.clone() {

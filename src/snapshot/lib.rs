@@ -4,6 +4,8 @@
 //! counters) comes from the [`registry::StateStore`] when the next snapshot is built, so a reload loses nothing. Only the
 //! publisher stores into the [`cell::Cell`]; a request reads it once.
 
+#[doc(hidden)]
+pub mod access_files;
 pub mod blueprint;
 pub mod caller_rules;
 pub mod capture;

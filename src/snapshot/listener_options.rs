@@ -40,6 +40,9 @@ pub struct ListenerOptions {
     pub destination_clusters: Option<Arc<super::DestinationClusters>>,
     /// Value of `accept_from`; none if any address may connect.
     pub accept_from: Option<Arc<AllowedNetworks>>,
+    /// The access files of its configuration. Lists of addresses refer to them without owning them.
+    #[doc(hidden)]
+    pub access_files: Arc<super::access_files::AccessFiles>,
     /// The result of [`Listener::without_routes`], which all connections share.
     pub(crate) without_routes: OnceLock<Arc<Listener>>,
 }
@@ -53,6 +56,13 @@ impl Listener {
         table
             .options(|| set_by_program(table))
             .unwrap_or_else(|| &DEFAULTS)
+    }
+
+    /// True if a file of addresses can change how requests are routed while this listener stays in force.
+    #[doc(hidden)]
+    pub fn follows_addresses(&self) -> bool {
+        let mut files = self.options().access_files.keys();
+        files.any(|(kind, _)| *kind == super::access_files::AccessKind::Addresses)
     }
 
     /// True if `accept_from` admits the other end of this connection, whomever that speaks for. A Unix socket counts as 127.0.0.1.

@@ -45,6 +45,7 @@ impl Listener {
             let options = ListenerOptions {
                 postgres: self.options().postgres.clone(),
                 captured_postgres: self.options().captured_postgres.clone(),
+                access_files: Arc::clone(&self.options().access_files),
                 ..ListenerOptions::default()
             };
             let listener = Self {

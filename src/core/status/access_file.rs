@@ -44,16 +44,14 @@ impl AccessFileProblem {
     #[must_use]
     pub fn finding(&self) -> Finding {
         let file = &self.file;
-        let (impact, title) = match self.fallback {
-            AccessFallback::SkipsLines => (Impact::Rejecting, format!("Some lines of {file} cannot be used")),
-            AccessFallback::AdmitsNobody => (Impact::Refusing, format!("{file} admits nobody")),
-            AccessFallback::KeepsAddresses => (
-                Impact::Rejecting,
-                format!("Addresses that are no longer in {file} still count"),
-            ),
-            AccessFallback::KeepsContent => (Impact::Refusing, format!("A change of {file} is not in force")),
+        let title = match self.fallback {
+            AccessFallback::SkipsLines => format!("Some lines of {file} cannot be used"),
+            AccessFallback::AdmitsNobody => format!("{file} admits nobody"),
+            AccessFallback::KeepsAddresses => format!("Addresses that are no longer in {file} still count"),
+            AccessFallback::KeepsContent => format!("A change of {file} is not in force"),
         };
-        Finding::new("access_file", file, impact, title)
+        // Unlike a rule that turns clients away, damage is never intended, so it has to make `status` fail.
+        Finding::new("access_file", file, Impact::Refusing, title)
             .why(format!("{}.", self.why))
             .does(self.reaction())
             .you(self.remedy)
@@ -68,7 +66,7 @@ impl AccessFileProblem {
                  have only the valid lines."
             }
             AccessFallback::KeepsContent => {
-                "Keeps the previous content, so clients that you have removed still get in. Retries every few seconds."
+                "Keeps the previous content, so clients that you have removed still get in. Keeps trying to read the file."
             }
         }
     }

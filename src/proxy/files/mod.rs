@@ -64,7 +64,7 @@ pub(crate) async fn serve(
         };
         match &found.copy {
             Some(copy) if aliases::restrict_copy(request, cx, headers, copy, &aliases) => {
-                may_send_copy = false
+                may_send_copy = false;
             }
             Some(_) | None => break (found, aliases),
         }

@@ -125,8 +125,7 @@ pub enum MeshConnection {
 impl Mesh {
     /// True if a pod or a Service can have this address.
     pub fn has_in_networks(&self, address: IpAddr) -> bool {
-        let address = address.to_canonical();
-        self.networks.iter().any(|network| network.contains(&address))
+        (self.networks.iter()).any(|entry| bellwether_route::live_addresses::covers(entry, address))
     }
 
     /// Finds out what an outbound connection is for, and whether its Service says that it speaks HTTP.

@@ -4,6 +4,7 @@
 
 use std::net::IpAddr;
 
+use bellwether_route::live_addresses::referenced;
 use ipnet::IpNet;
 
 /// One address of each private block of IPv4. No cluster has pods in all of them.
@@ -14,7 +15,7 @@ pub(super) fn may_be_pod(address: IpAddr, own: &[IpAddr], networks: &[IpNet]) ->
     let is_listed = |block: [u8; 4]| {
         networks
             .iter()
-            .any(|network| network.network() == IpAddr::from(block))
+            .any(|entry| entry.network() == IpAddr::from(block) || referenced(entry, block.into()))
     };
     let is_near = |own: &IpAddr| {
         IpNet::new(*own, if own.is_ipv4() { 12 } else { 48 }).is_ok_and(|around| around.contains(&address))

@@ -33,7 +33,7 @@ pub(crate) fn block(text: &str) -> Option<Cidr> {
     text.parse()
         .or_else(|_| text.parse::<IpAddr>().map(Into::into))
         .ok()
-        .map(Cidr)
+        .map(Cidr::canonical)
 }
 
 /// `allow` as `tcp` has it; none if it has other conditions than addresses.

@@ -14,45 +14,45 @@ use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async};
 
 /// Of `htpasswd -B -C 4` for the password `secret`.
-const HASH: &str = "$2y$04$xxdUhksjo13z2RZ3KnwwG.3UhLV.Rbjh5237rW37aaLBxbGlGFT7W";
-const USERS: &str = "    allow: { users: users }\n";
-const ALLOWLIST: &str = "    allow: '${file:list}'\n";
-const BLOCKLIST: &str = "    match: { path: /unused }\n  - { match: { client_ip: '${file:list}' }, direct_response: { status: 403 } }\n  - cluster: app\n";
+pub(super) const HASH: &str = "$2y$04$xxdUhksjo13z2RZ3KnwwG.3UhLV.Rbjh5237rW37aaLBxbGlGFT7W";
+pub(super) const USERS: &str = "    allow: { users: users }\n";
+pub(super) const ALLOWLIST: &str = "    allow: '${file:list}'\n";
+pub(super) const BLOCKLIST: &str = "    match: { path: /unused }\n  - { match: { client_ip: '${file:list}' }, direct_response: { status: 403 } }\n  - cluster: app\n";
 
-fn users(names: &[&str]) -> String {
+pub(super) fn users(names: &[&str]) -> String {
     names.iter().flat_map(|name| [*name, ":", HASH, "\r\n"]).collect()
 }
 
-fn login(name: &str) -> String {
+pub(super) fn login(name: &str) -> String {
     basic(&format!("{name}:secret"))
 }
 
 /// The header by which the test, as a trusted proxy, speaks for the client 192.0.2.`number`.
-fn client(number: u8) -> String {
+pub(super) fn client(number: u8) -> String {
     format!("x-forwarded-for: 192.0.2.{number}\r\n")
 }
 
-fn config(routes: &str, app: &Upstream) -> String {
+pub(super) fn config(routes: &str, app: &Upstream) -> String {
     with(routes, "", &[app.address()]).replace(
         "127.0.0.1:0",
         "{ address: 127.0.0.1:0, trusted_proxies: 127.0.0.1 }",
     )
 }
 
-fn save(proxy: &Proxy, name: &str, content: impl AsRef<[u8]>) {
+pub(super) fn save(proxy: &Proxy, name: &str, content: impl AsRef<[u8]>) {
     fs::write(proxy.folder().join("new"), content).unwrap();
     fs::rename(proxy.folder().join("new"), proxy.folder().join(name)).unwrap();
 }
 
-async fn status(proxy: &Proxy, fields: &str) -> u16 {
+pub(super) async fn status(proxy: &Proxy, fields: &str) -> u16 {
     ask(proxy.web(), "GET", "/", fields, b"").await.status
 }
 
-async fn until_status(proxy: &Proxy, fields: &str, expected: u16) {
+pub(super) async fn until_status(proxy: &Proxy, fields: &str, expected: u16) {
     eventually_async(fields, || async { status(proxy, fields).await == expected }).await;
 }
 
-async fn open(proxy: &Proxy, fields: &str) -> Client {
+pub(super) async fn open(proxy: &Proxy, fields: &str) -> Client {
     tunnel(Client::connect(proxy.web()).await, "/", fields).await
 }
 
@@ -62,7 +62,7 @@ async fn has_problem(proxy: &Proxy, cause: &str) -> bool {
     problems.values().any(|problem| problem["cause"] == cause)
 }
 
-async fn until_no_problem(proxy: &Proxy, cause: &str) {
+pub(super) async fn until_no_problem(proxy: &Proxy, cause: &str) {
     eventually_async(cause, || async { !has_problem(proxy, cause).await }).await;
 }
 

@@ -119,9 +119,17 @@ impl RequestPermit {
                 let conditions = listener.table.settings(index);
                 conditions.is_some_and(|own| !own.client_ip.is_empty() || own.reads_peer())
             };
+            // The address may have left a file since the request was routed, so that its route is no longer found.
+            let has_left_its_list = || {
+                let own = listener.routes.iter().position(|route| Some(*route) == cx.route);
+                own.is_some_and(|index| !listener.table.client_ip_matches(index, cx.client_ip))
+            };
             Box::new(OriginalRouting {
                 listener: Arc::downgrade(listener),
                 found: match self.find(cx, listener, snapshot, cx.client_ip) {
+                    found if found.map(|(_, route)| route) != cx.route && has_left_its_list() => {
+                        Found::OwnRouteByClient
+                    }
                     None => Found::Nothing,
                     Some((_, route)) if Some(route) != cx.route => Found::OtherRoute,
                     Some((index, _)) if reads_client(index) => Found::OwnRouteByClient,
@@ -188,7 +196,7 @@ impl RequestPermit {
         let Some(listener) = &world
             .successor(before)
             .map(|listener| listener.for_destination(cx.peer.local.ip()))
-            .filter(|listener| Arc::as_ptr(listener) != admitting)
+            .filter(|listener| Arc::as_ptr(listener) != admitting || listener.follows_addresses())
         else {
             return admits(own, cx.client_ip);
         };
@@ -301,7 +309,11 @@ impl RequestPermit {
             let both = passed
                 .and_then(|passed| passed.rule.users.as_ref())
                 .zip(BasicLogin::of(&self.headers));
-            both.is_some_and(|(before, login)| users.file.agrees_on(&login.name, &before.file))
+            // A file forgets a verified password when its user's line changes.
+            both.is_some_and(|(before, login)| {
+                before.file.remembered(&login) == Some(true)
+                    && users.file.agrees_on(&login.name, &before.file)
+            })
         });
         let has_token = rule.jwt.as_ref().is_none_or(|jwt| {
             let both = passed
@@ -311,7 +323,11 @@ impl RequestPermit {
                 let is_signed = match (&jwt.keys, &before.keys) {
                     (TokenKeys::Fetched(now), TokenKeys::Fetched(then)) => now.server.url == then.server.url,
                     (TokenKeys::Fetched(_), TokenKeys::File(_)) => false,
-                    (TokenKeys::File(now), TokenKeys::File(then)) if Arc::ptr_eq(now, then) => true,
+                    (TokenKeys::File(now), TokenKeys::File(then))
+                        if Arc::ptr_eq(now, then) && !now.was_replaced() =>
+                    {
+                        true
+                    }
                     (TokenKeys::File(keys), _) => keys.verify(&token) == Some(true),
                 };
                 is_signed && jwt.check(&token, since_epoch).is_ok() && jwt.permits(&token).is_ok()

@@ -1,0 +1,70 @@
+//! The text of an access file, however it was saved, and how far its writer has got. Pure.
+
+use std::sync::Arc;
+
+use bellwether_core::text;
+
+/// What ends a line in some editor or on some system. A reader that overlooked one would take the next line for part of a comment.
+const OTHER_LINE_BREAKS: [char; 6] = ['\r', '\u{b}', '\u{c}', '\u{85}', '\u{2028}', '\u{2029}'];
+
+/// How far the writer of a file had got when it was read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Progress {
+    /// The file has not changed for a while, so it counts as finished.
+    Still,
+    /// The file keeps changing, but a writer has closed or replaced it since the previous reading.
+    Closed,
+    /// The file is being written.
+    Moving,
+}
+
+impl Progress {
+    /// True if nothing more is expected of `last`, which follows the last line break. `earlier` is that of the previous reading.
+    #[must_use]
+    pub fn has_written(self, last: &str, earlier: &str) -> bool {
+        last.is_empty() || self == Self::Still || last == earlier
+    }
+}
+
+/// The lines that end in a line break, and the rest.
+#[must_use]
+pub fn split_last_line(text: &str) -> (&str, &str) {
+    text.split_at(text.rfind('\n').map_or(0, |at| at + 1))
+}
+
+/// Decodes UTF-8 or UTF-16, and ends each line with a line feed. Other bytes become U+FFFD, which does no harm in a comment.
+#[must_use]
+pub fn plain_text(bytes: &[u8]) -> Arc<str> {
+    let bytes = text::utf8(bytes);
+    let text = String::from_utf8_lossy(&bytes);
+    // A long list is read several times a second while it grows, and these searches are much quicker than one by character.
+    if text.is_ascii() && !b"\r\x0b\x0c".iter().any(|byte| bytes.contains(byte)) {
+        return text.into();
+    }
+    let text = text.replace("\r\n", "\n").replace(OTHER_LINE_BREAKS, "\n");
+    // Files that were joined with `cat` have a byte-order mark at the start of each part.
+    text.replace("\n\u{feff}", "\n").into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_way_to_save_a_list_gives_the_same_text() {
+        let utf16: Vec<u8> = "\u{feff}# a\r\n1\r\n"
+            .encode_utf16()
+            .flat_map(u16::to_le_bytes)
+            .collect();
+        let ways = [
+            "# a\n1\n",
+            "# a\r1\r",
+            "# a\u{2028}1\u{85}",
+            "\u{feff}# a\r\n\u{feff}1\n",
+        ];
+        for way in ways.map(str::as_bytes).into_iter().chain([&utf16[..]]) {
+            assert_eq!(&*plain_text(way), "# a\n1\n", "{way:?}");
+        }
+        assert_eq!(&*plain_text(b"1 # B\xfcro\x85 2"), "1 # B\u{fffd}ro\u{fffd} 2");
+    }
+}
