@@ -37,9 +37,11 @@ impl AddressLine {
         let line = line.split('#').next().unwrap_or_default();
         let (columns, comment) = line.split_once(';').unwrap_or((line, ""));
         let (word, rest) = first_word(columns);
+        // In many countries, a spreadsheet puts `;` between its cells.
+        let has_address_cell = comment.split(';').any(starts_with_address);
         if word.is_empty() {
             // `; 10.0.0.1` has been commented out, but a spreadsheet writes `;10.0.0.1` for a row whose first cell is empty.
-            let is_cell = !comment.starts_with(char::is_whitespace) && starts_with_address(comment);
+            let is_cell = !comment.starts_with(char::is_whitespace) && has_address_cell;
             return match is_cell {
                 true => Self::Unusable(SECOND_ADDRESS),
                 false => Self::Nothing,
@@ -48,7 +50,7 @@ impl AddressLine {
         let Some((entry, rest)) = entry(word, rest) else {
             return Self::Unusable(NOT_A_BLOCK);
         };
-        if rest.split(is_separator).any(starts_with_address) || starts_with_address(comment) {
+        if rest.split(is_separator).any(starts_with_address) || has_address_cell {
             return Self::Unusable(SECOND_ADDRESS);
         }
         entry
@@ -190,6 +192,8 @@ mod tests {
             "192.0.2.1;192.0.2.2",
             "192.0.2.1;;\"192.0.2.0/24\"",
             ";192.0.2.1",
+            ";lab;192.0.2.1",
+            "192.0.2.1;lab;192.0.2.2",
             "192.0.2.1 to 192.0.2.9",
             "192.0.2.0 255.255.255.0",
             "192.0.2.0 /24",
