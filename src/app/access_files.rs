@@ -82,7 +82,7 @@ impl Supervisor {
                 return false;
             }
             let file = &follower.file;
-            let outcome = file.update(Duration::ZERO, || read(file, false, self.clock));
+            let outcome = file.update(Duration::ZERO, || read(file, &follower.events, self.clock));
             has_changed |= outcome.has_changed;
             !outcome.is_settled
         };
@@ -174,8 +174,7 @@ async fn follow(
         let own = Arc::clone(&file);
         let look = tokio::task::spawn_blocking(move || {
             events.follow(&BTreeSet::from([own.path().to_owned()]));
-            let reading = || read(&own, events.subscriber().take_closed(), clock);
-            let outcome = own.update(options.settle, reading);
+            let outcome = own.update(options.settle, || read(&own, events.subscriber(), clock));
             (events, outcome)
         });
         let outcome: Outcome;
@@ -202,7 +201,9 @@ async fn follow(
     }
 }
 
-fn read(file: &AccessFile, was_closed: bool, clock: Clock) -> Reading {
+fn read(file: &AccessFile, events: &Subscriber, clock: Clock) -> Reading {
+    let was_closed = events.take_closed();
+    let is_open = events.has_open_writer();
     let content = match file.live() {
         LiveEntries::Addresses(_) => AccessContent::read_addresses(file.path()),
         LiveEntries::Users(_) | LiveEntries::Keys(_) => AccessContent::read(file.path()),
@@ -210,6 +211,7 @@ fn read(file: &AccessFile, was_closed: bool, clock: Clock) -> Reading {
     Reading {
         content,
         was_closed,
+        is_open,
         at: clock.now(),
     }
 }

@@ -16,11 +16,14 @@ use bellwether_config::glob;
 use inotify::{Event, EventMask, Inotify, WatchDescriptor, WatchMask, Watches};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 /// Maximum number of symbolic links in a path, as in the kernel.
 const MAX_LINKS: usize = 40;
 /// Pause after each batch of events. Without it, each line of a log beside the configuration would interrupt a worker.
 const PAUSE: Duration = Duration::from_millis(20);
+/// Time for which a writer is expected to close its file. It is limited because a daemon may keep a list open for ever.
+const WRITER_PATIENCE: Duration = Duration::from_secs(30);
 
 static DIRECTORIES: Mutex<WatchedDirectories> = Mutex::new(WatchedDirectories {
     watcher: None,
@@ -49,14 +52,16 @@ pub(super) struct Subscriber {
 
 #[derive(Debug, Default)]
 struct Writes {
-    is_open: bool,
+    /// Time of the first write since the file was last closed.
+    open_since: Option<Instant>,
     was_closed: bool,
 }
 
 impl Subscriber {
-    /// True if a file has been written to, and not been closed since.
+    /// True if a writer has begun within [`WRITER_PATIENCE`], and has not closed the file yet.
     pub(super) fn has_open_writer(&self) -> bool {
-        self.writes.lock().is_open
+        let open_since = self.writes.lock().open_since;
+        open_since.is_some_and(|since| since.elapsed() < WRITER_PATIENCE)
     }
 
     /// True if a writer has closed or replaced a file since the last call.
@@ -67,11 +72,11 @@ impl Subscriber {
     fn wake(&self, event: EventMask) {
         if event.intersects(EventMask::CLOSE_WRITE | EventMask::MOVED_TO) {
             *self.writes.lock() = Writes {
-                is_open: false,
+                open_since: None,
                 was_closed: true,
             };
         } else if event.contains(EventMask::MODIFY) {
-            self.writes.lock().is_open = true;
+            self.writes.lock().open_since.get_or_insert_with(Instant::now);
         }
         self.pending.notify_one();
     }

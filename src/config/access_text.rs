@@ -14,15 +14,21 @@ pub enum Progress {
     Still,
     /// The file keeps changing, but a writer has closed or replaced it since the previous reading.
     Closed,
-    /// The file is being written.
+    /// The file has changed recently.
     Moving,
+    /// A writer still has the file open, so even a long pause does not mean that it has finished.
+    Open,
 }
 
 impl Progress {
     /// True if nothing more is expected of `last`, which follows the last line break. `earlier` is that of the previous reading.
     #[must_use]
     pub fn has_written(self, last: &str, earlier: &str) -> bool {
-        last.is_empty() || self == Self::Still || last == earlier
+        match self {
+            Self::Still => true,
+            Self::Closed | Self::Moving => last.is_empty() || last == earlier,
+            Self::Open => last.is_empty(),
+        }
     }
 }
 

@@ -175,7 +175,7 @@ impl AddressList {
             Progress::Still => true,
             // The previous reading is the finished one, and all its addresses stay in force for one more round.
             Progress::Closed => self.is_sound,
-            Progress::Moving => false,
+            Progress::Moving | Progress::Open => false,
         };
         let is_whole = is_sound && is_finished;
         Self {
@@ -199,7 +199,9 @@ impl AddressList {
         // One reading can catch a file half rewritten, so it takes two to remove an address.
         let admitted = match progress {
             Progress::Still => Arc::clone(listed),
-            Progress::Closed | Progress::Moving => AddressSet::union(listed, &self.entries.listed),
+            Progress::Closed | Progress::Moving | Progress::Open => {
+                AddressSet::union(listed, &self.entries.listed)
+            }
         };
         if is_whole {
             return AddressesByUse {

@@ -80,7 +80,9 @@ impl UserList {
         match progress {
             Progress::Still => self.live.replace(&[&listed]),
             // One reading can catch a file half rewritten, so it takes two to remove a user.
-            Progress::Closed | Progress::Moving => self.live.replace(&[&self.listed, &listed]),
+            Progress::Closed | Progress::Moving | Progress::Open => {
+                self.live.replace(&[&self.listed, &listed])
+            }
         }
         if found.is_some() || is_last_written {
             self.damage = found;

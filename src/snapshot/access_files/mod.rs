@@ -52,6 +52,8 @@ pub struct Reading {
     pub content: AccessContent,
     /// True if a writer has closed or replaced the file since the previous reading.
     pub was_closed: bool,
+    /// True if a writer has begun to change the file, and is expected to continue.
+    pub is_open: bool,
     /// Time of the reading.
     pub at: Moment,
 }
@@ -218,9 +220,12 @@ impl FileState {
             Ok("") | Err(_) => Seen::Absent,
             Ok(_) => Seen::Other,
         };
+        // A download can stall for much longer than `debounce`, and half a blocklist must not replace the whole one meanwhile.
+        let debounce = if reading.is_open { Duration::MAX } else { debounce };
         let progress = match self.timing.advance(seen, reading.at, debounce) {
             None => return false,
             Some(Progress::Moving) if reading.was_closed => Progress::Closed,
+            Some(Progress::Moving) if reading.is_open => Progress::Open,
             Some(progress) => progress,
         };
         let earlier = std::mem::replace(&mut self.text, text);

@@ -48,6 +48,28 @@ async fn a_file_that_is_being_written_applies_its_complete_lines_without_a_compi
 }
 
 #[tokio::test]
+async fn a_stalled_download_lifts_no_ban_and_its_unfinished_line_does_not_count() {
+    let app = lasting();
+    let start = Start::new(&config(BLOCKLIST, &app));
+    let proxy = start.file("list", "192.0.2.1\n").start().await;
+    save(&proxy, "list", "192.0.2.1\n192.0.2.4\n");
+    until_status(&proxy, &client(4), 403).await;
+    let mut list = fs::File::create(proxy.folder().join("list")).unwrap();
+    for (part, banned) in [("192.0.2.5\n", 5), ("192.0.2.6\n192.0.2.2", 6)] {
+        list.write_all(part.as_bytes()).unwrap();
+        until_status(&proxy, &client(banned), 403).await;
+        // Nothing may happen in this time, which is several times `debounce`.
+        tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        assert_eq!(status(&proxy, &client(1)).await, 403);
+        assert_eq!(status(&proxy, &client(2)).await, 200);
+    }
+    list.write_all(b"5").unwrap();
+    drop(list);
+    until_status(&proxy, &client(25), 403).await;
+    until_status(&proxy, &client(1), 200).await;
+}
+
+#[tokio::test]
 async fn a_list_that_is_replaced_all_the_time_also_lifts_a_ban() {
     let app = lasting();
     let config = config(BLOCKLIST, &app) + NEVER_STILL;
