@@ -81,7 +81,7 @@ impl UserList {
             Progress::Still => self.live.replace(&[&listed]),
             // One reading can catch a file half rewritten, so it takes two to remove a user.
             Progress::Closed | Progress::Moving | Progress::Open => {
-                self.live.replace(&[&self.listed, &listed])
+                self.live.replace(&[&self.listed, &listed]);
             }
         }
         if found.is_some() || is_last_written {
