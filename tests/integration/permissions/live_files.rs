@@ -75,7 +75,7 @@ async fn a_list_that_is_replaced_all_the_time_also_lifts_a_ban() {
     let config = config(BLOCKLIST, &app) + NEVER_STILL;
     let proxy = Start::new(&config).file("list", "192.0.2.1\n").start().await;
     assert_eq!(status(&proxy, &client(1)).await, 403);
-    let began = std::time::Instant::now();
+    let began = tokio::time::Instant::now();
     eventually_async("the ban is lifted", || async {
         save(&proxy, "list", format!("192.0.2.2\n# {:?}\n", began.elapsed()));
         status(&proxy, &client(1)).await == 200
