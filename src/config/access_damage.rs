@@ -54,9 +54,9 @@ impl Damage {
                 format!("{name} cannot be read: {error}"),
                 "Restore the file, and let the proxy's user read it.",
             )),
-            Ok(text) if text.is_empty() && had_entries => Some(Self::of_content(
+            Ok(text) if text.trim().is_empty() && had_entries => Some(Self::of_content(
                 format!("{name} has become completely empty, as after a failed download"),
-                "Restore the file. To clear it on purpose, leave an empty line in it.",
+                "Restore the file. To clear it on purpose, leave a comment in it.",
             )),
             Ok(_) => None,
         }

@@ -50,6 +50,9 @@ impl AddressLine {
         let Some((entry, rest)) = entry(word, rest) else {
             return Self::Unusable(NOT_A_BLOCK);
         };
+        if could_be_length(word, first_word(line.split_once(word).unwrap_or_default().1).0) {
+            return Self::Unusable("has a number that could be the length of a block");
+        }
         if rest.split(is_separator).any(starts_with_address) || has_address_cell {
             return Self::Unusable(SECOND_ADDRESS);
         }
@@ -109,6 +112,15 @@ fn entry<'a>(word: &'a str, rest: &'a str) -> Option<(AddressLine, &'a str)> {
             Some((entry, rest))
         }
     }
+}
+
+/// True for the cells `10.1.0.0` and `24`. Other numbers after an address are common, and count how often it was reported.
+fn could_be_length(address: &str, cell: &str) -> bool {
+    let (Ok(address), Ok(length)) = (address.parse::<IpAddr>(), cell.parse::<u8>()) else {
+        return false;
+    };
+    let longest = if address.is_ipv4() { 24 } else { 64 };
+    (8..=longest).contains(&length) && IpNet::new(address, length).is_ok_and(|block| block == block.trunc())
 }
 
 fn block(word: &str) -> Option<IpNet> {
@@ -196,6 +208,8 @@ mod tests {
             "192.0.2.1;lab;192.0.2.2",
             "192.0.2.1 to 192.0.2.9",
             "192.0.2.0 255.255.255.0",
+            "192.0.2.0,24,lab",
+            "192.0.2.0;24",
             "192.0.2.0 /24",
             "192.0.2.0 / 24",
             "192.0.2.1 - 20",

@@ -227,7 +227,12 @@ impl AddressList {
     fn is_cut(&self, lines: &str, last: &str) -> bool {
         let last = last.trim();
         let earlier = || self.whole.lines().map(str::trim);
-        if last.is_empty() || earlier().any(|line| line == last) {
+        // The last line may also have been edited, which has lost nothing if it still has the same entry.
+        let has_same_entry = |line| AddressLine::parse(line) == AddressLine::parse(last);
+        let was_last = earlier()
+            .rfind(|line| !line.is_empty())
+            .is_some_and(has_same_entry);
+        if last.is_empty() || was_last || earlier().any(|line| line == last) {
             return false;
         }
         let mut longer: HashSet<&str> = earlier().filter(|line| line.starts_with(last)).collect();
@@ -359,6 +364,8 @@ mod tests {
         assert!(after(&list, &[("10.0.0.12\n10.0.0.1", Still)]).damage().is_none());
         assert!(after(&list, &[("10.0.0.1\n", Still)]).damage().is_none());
         assert!(after(&list, &[("10.0.0.1", Still)]).damage().is_some());
+        let edited = after(&first("10.0.0.1/32 # lab"), &[("10.0.0.1", Still)]);
+        assert!(edited.damage().is_none());
         let cut = after(&list, &[("10.0.0.12\n192.0.0.0/2", Still)]);
         assert_eq!(uses(&cut, "200.1.2.3"), [false; 3]);
     }
@@ -369,6 +376,12 @@ mod tests {
         let emptied = after(&first("10.0.0.1\n"), &[("", Still), ("", Still)]);
         assert_eq!(uses(&emptied, "10.0.0.1"), [false, true, true]);
         assert!(emptied.damage().is_some());
+        let blank = after(&first("10.0.0.1\n"), &[("\n", Still)]);
+        assert_eq!(
+            uses(&blank, "10.0.0.1"),
+            [false, true, true],
+            "two failed downloads, joined with `echo`"
+        );
         let cleared = after(&emptied, &[("# nobody\n", Still), ("", Still)]);
         assert_eq!(uses(&cleared, "10.0.0.1"), [false; 3]);
         assert!(cleared.damage().is_none());

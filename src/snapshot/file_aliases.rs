@@ -4,9 +4,10 @@
 //! module works back from the name of a file to those URLs, and routes each one with the host, headers and client of the request.
 //! It does not look at the disk, so its results are candidates: the caller checks which of them really lead to the file.
 //!
-//! Two kinds of route publish a file on purpose, and are exempt from a restriction on its other URLs. One is an exception that
-//! stands above the restricting route, as a public `/about` does above a protected catch-all. The other has a `root` or a rewrite
-//! that points into a blocked path, as a route for downloads does whose folder cannot be requested directly.
+//! Three kinds of route publish a file on purpose, and are exempt from a restriction on its other URLs. One is an exception that
+//! stands above the restricting route, as a public `/about` does above a protected catch-all. Another has a `root`, a rewrite or a
+//! fallback that points into a blocked path, as a route for downloads does whose folder cannot be requested directly. The third
+//! serves a folder that another route restricts as a whole, and so could otherwise serve nothing at all.
 //!
 //! A page that a restricted route serves for all its paths is protected too, unless it is also the front page of the request's own
 //! route. A single-page application has one shell for `/admin` and for its public pages.
@@ -315,7 +316,12 @@ impl AliasSearch<'_> {
         };
         let mut matching = std::iter::successors(Some(first), |last| table.find_from(&view, last + 1));
         let is_mounted = matching.any(|index| self.route(index).is_some_and(|route| mount.is_used_by(route)));
-        if !concerns_file || !is_mounted || self.is_exception_to(index) || self.points_into_block(route) {
+        let is_exempt = || {
+            self.is_exception_to(index)
+                || self.points_into_block(route, path)
+                || self.shares_whole_folder(mount, route)
+        };
+        if !concerns_file || !is_mounted || is_exempt() {
             return None;
         }
         Some(FileAlias {
@@ -342,11 +348,27 @@ impl AliasSearch<'_> {
             })
     }
 
-    /// True if `route` blocks the very folder or file to which the request's own route points.
-    fn points_into_block(&self, route: &Route) -> bool {
+    /// True if `route` restricts everything in its folder, and the request's own route has that folder or a part of it as its root.
+    fn shares_whole_folder(&self, mount: &Mount, route: &Route) -> bool {
+        let Some((own, theirs)) = self.own.files().zip(route.files()) else {
+            return false;
+        };
+        let is_inside =
+            |inner: PathBuf| (self.folders.locations(&theirs.root, "")).any(|outer| inner.starts_with(outer));
+        matches!(mount.mapping, Mapping::ByName(_))
+            && !mount.has_folder_of(self.own)
+            && mount.paths_of("-").iter().any(|path| route.path.matches(path))
+            && self.folders.locations(&own.root, "").any(is_inside)
+    }
+
+    /// True if `route` blocks the very folder or file to which the request's own route points. `path` is the blocked URL.
+    fn points_into_block(&self, route: &Route, path: &str) -> bool {
         let Some(files) = self.own.files().filter(|_| refuses(route)) else {
             return false;
         };
+        if (files.fallback.as_deref()).is_some_and(|page| path::of_file_name(page) == path) {
+            return true;
+        }
         let start = path_rewrite(self.own)
             .map(Rewrite::fixed_start)
             .unwrap_or_default();

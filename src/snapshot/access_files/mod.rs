@@ -217,8 +217,8 @@ impl FileState {
         let text = reading.content.text();
         let seen = match text.as_deref() {
             _ if text == self.text => Seen::Same,
-            Ok("") | Err(_) => Seen::Absent,
-            Ok(_) => Seen::Other,
+            Ok(text) if !text.trim().is_empty() => Seen::Other,
+            Ok(_) | Err(_) => Seen::Absent,
         };
         // A download can stall for much longer than `debounce`, and half a blocklist must not replace the whole one meanwhile.
         let debounce = if reading.is_open { Duration::MAX } else { debounce };

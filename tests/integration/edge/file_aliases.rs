@@ -325,6 +325,36 @@ async fn a_route_can_publish_a_file_on_purpose() {
 }
 
 #[tokio::test]
+async fn a_folder_that_is_restricted_as_a_whole_can_be_public_under_another_path() {
+    let app = Upstream::named("app");
+    let routes = [
+        "{ match: { path_prefix: /all }, NOBODY, rewrite: { path_prefix: / }, files: www }",
+        "{ match: { path_prefix: /preview }, NOBODY, rewrite: { path_prefix: / }, files: www/site }",
+        "{ match: { path_prefix: /reports }, NOBODY, rewrite: { path_prefix: / }, files: www/site/data }",
+        "{ match: { path: /missing.html }, direct_response: { status: 404 } }",
+        "{ files: { root: www/site, fallback: /missing.html } }",
+    ];
+    let proxy = site(
+        &routes,
+        &["site/index.html", "site/missing.html", "site/data/report"],
+        &app,
+    )
+    .await;
+    expect(
+        &proxy,
+        &[
+            ("/", "site/index.html"),
+            ("/all/site/", "403"),
+            ("/preview/", "403"),
+            ("/data/report", "403"),
+            ("/missing.html", "404"),
+            ("/other", "site/missing.html"),
+        ],
+    )
+    .await;
+}
+
+#[tokio::test]
 async fn a_restricted_fallback_does_not_protect_the_shell_and_a_protected_copy_is_not_sent() {
     let app = Upstream::named("app");
     let routes = [
