@@ -1480,6 +1480,10 @@ proptest! {
                 if let Effect::Persist(number, content) = effect {
                     on_disk = Some((*number, content.clone()));
                 }
+                // The count begins anew only where the proxy announces it.
+                if matches!(effect, Effect::Accepted(_)) {
+                    stamped.clear();
+                }
             }
             let view = scene.state.view();
             if let Some(leader) = view.leader_at(scene.now) {

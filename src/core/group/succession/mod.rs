@@ -499,11 +499,10 @@ impl Succession {
         let may_be_successor = is_as_far && (has_later_epoch || own.epoch.is_none());
         // A server with another cluster ID and a higher position may be a successor that `pg_upgrade` has restarted.
         let may_be_original = is_as_old && (is_as_far || own.cluster_id == theirs.cluster_id);
-        let is_beside_stale_copy = own.epoch == theirs.epoch && theirs.facts.is_behind_replica;
         has_gone_on_from_it
             || has_stayed_up
             || (has_later_epoch && is_as_far && is_as_old)
-            || (self.has_replica(member) && (may_be_successor || may_be_original || is_beside_stale_copy))
+            || (self.has_replica(member) && (may_be_successor || may_be_original))
     }
 
     fn has_replica(&self, member: Member) -> bool {

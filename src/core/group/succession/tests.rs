@@ -16,7 +16,6 @@ struct Probe {
     timeline: Option<u64>,
     uptime: u64,
     storage_id: Option<&'static str>,
-    is_behind_replica: bool,
 }
 
 const DOWN: Probe = Probe {
@@ -25,7 +24,6 @@ const DOWN: Probe = Probe {
     timeline: None,
     uptime: 0,
     storage_id: None,
-    is_behind_replica: false,
 };
 
 const fn at(mode: Mode, position: u64) -> Probe {
@@ -84,7 +82,6 @@ impl Proxy {
                 mode: probe.mode,
                 uptime: Some(Duration::from_secs(probe.uptime)),
                 storage_id: probe.storage_id.map(Into::into),
-                is_behind_replica: probe.is_behind_replica,
                 ..DatabaseFacts::default()
             };
             (said, facts)
@@ -172,20 +169,5 @@ fn a_new_proxy_follows_a_later_timeline_only_if_it_cannot_be_a_restored_copy() {
             expected,
             "{why}"
         );
-    }
-}
-
-#[test]
-fn a_new_proxy_prefers_a_restarted_primary_to_a_copy_that_is_behind_its_replica() {
-    let primary = |position, uptime, is_behind_replica| Probe {
-        timeline: Some(1),
-        uptime,
-        is_behind_replica,
-        ..at(Mode::Primary, position)
-    };
-    let replica = at(Mode::Replica(Some(Member(1))), 900);
-    for (is_behind, expected) in [(true, Some(1)), (false, None)] {
-        let members = [primary(100, 600, is_behind), primary(900, 10, false), replica];
-        assert_eq!(Proxy::new(3).probe(&members), expected);
     }
 }
