@@ -170,7 +170,7 @@ fn one(
 ) -> Option<CompiledRoute> {
     let name = name(index, route);
     let matches = matches(&route.matches, policy.grpc_web.value, cx).map(|matches| MatchSettings {
-        client_ip: matched_clients(index, route, policy, cx),
+        client_ip: matched_clients(route, cx),
         ..matches
     });
     let response_headers = policy::edits(policy.response_headers.as_ref(), cx);
@@ -304,24 +304,12 @@ fn chosen(written: &Sp<Option<WordOr<Auto, Duration>>>, own: Option<Duration>) -
 }
 
 /// The entries of `match.client_ip`. What the route does to these clients decides what is safe while their file is damaged.
-fn matched_clients(
-    index: usize,
-    route: &written::Route,
-    policy: &Policy,
-    cx: &mut CompileContext<'_>,
-) -> Vec<ipnet::IpNet> {
+fn matched_clients(route: &written::Route, cx: &mut CompileContext<'_>) -> Vec<ipnet::IpNet> {
     let Some(written) = &route.matches.client_ip else {
         return Vec::new();
     };
-    let refuses = |route: &written::Route| {
-        (route.direct_response.as_ref()).is_some_and(|response| response.status.value >= 400)
-    };
-    // A password or a limit puts the listed clients at a disadvantage only if the others are served by a later route.
-    let later = cx.document.config.routes.get(index + 1..).unwrap_or_default();
-    let serves_others = || !later.is_empty() && !later.iter().any(|route| refuses(route));
-    let has_conditions = !policy.allow.0.is_empty() || policy.rate_limit.value.is_some();
-    let restricts = route.redirect.is_some() || (has_conditions && serves_others());
-    let used = match (refuses(route), restricts) {
+    let refuses = (route.direct_response.as_ref()).is_some_and(|response| response.status.value >= 400);
+    let used = match (refuses, route.redirect.is_some()) {
         (true, _) => AddressUse::Blocks,
         (false, true) => AddressUse::Identifies,
         (false, false) => AddressUse::Admits,

@@ -56,7 +56,7 @@ impl Damage {
             )),
             Ok(text) if text.trim().is_empty() && had_entries => Some(Self::of_content(
                 format!("{name} has become completely empty, as after a failed download"),
-                "Restore the file. To clear it on purpose, leave a comment in it.",
+                "Restore the file before you restart or upgrade the proxy. To clear it on purpose, leave a comment in it.",
             )),
             Ok(_) => None,
         }

@@ -311,8 +311,9 @@ impl AliasSearch<'_> {
         let concerns_file = match route.files() {
             Some(_) => mount.has_folder_of(route),
             // The route takes the URL away from the folder. Its rate limits protect only its own service, but the file may be
-            // a saved copy of the page to which it denies access.
-            None => is_blocked || has_allow(route),
+            // a saved copy of the page to which it denies access. Under another prefix it is not: `/static/admin` has only styles.
+            None if refuses(route) => true,
+            None => (is_blocked || has_allow(route)) && mount.has_folder_of(self.own),
         };
         let mut matching = std::iter::successors(Some(first), |last| table.find_from(&view, last + 1));
         let is_mounted = matching.any(|index| self.route(index).is_some_and(|route| mount.is_used_by(route)));

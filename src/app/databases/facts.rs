@@ -1,12 +1,12 @@
 //! The facts about a database that only show beside the reports of the others.
 
+use bellwether_core::group::Member;
 use bellwether_core::group::succession::{DatabaseFacts, Mode, Standing};
-use bellwether_core::group::{GroupState, Member};
 
 use super::Databases;
 use super::report::Report;
 use super::server::{ReplicaAhead, Server};
-use super::topology::{Link, Others, is_orphaned_by};
+use super::topology::{Link, Others};
 
 impl Databases {
     /// What the group has to know besides the news of this database.
@@ -90,12 +90,8 @@ impl Databases {
         let replicas = self
             .rivals(key)
             .filter_map(|other| Some((other, other.current()?)));
-        // A proxy that knows its cluster refuses the primary of another one anyway.
-        let is_new = !self.leadership.group.with(GroupState::has_identity);
-        let has_more =
-            |replica| others.is_ahead(replica, primary) || (is_new && is_orphaned_by(replica, primary));
         let (replica, report) = replicas
-            .filter(|(_, report)| !report.is_primary && has_more(report))
+            .filter(|(_, report)| !report.is_primary && others.is_ahead(report, primary))
             .min_by_key(|(_, report)| report.said.received_at)?;
         Some(if report.said.received_at <= primary.said.sent_at {
             ReplicaAhead::At(replica.location.to_string())

@@ -161,16 +161,6 @@ pub(super) const fn remedy_for_detached(engine: Engine) -> &'static str {
     }
 }
 
-/// True for a replica of PostgreSQL whose primary seems to have started on an empty volume: it has more data of another cluster,
-/// and no source. One that was listed by mistake still streams from its own primary.
-pub(super) fn is_orphaned_by(replica: &Report, primary: &Report) -> bool {
-    let positions = (replica.said.position.as_ref()).zip(primary.said.position.as_ref());
-    replica.said.cluster_id != primary.said.cluster_id
-        && !replica.facts.is_linked
-        && primary.facts.senders == 0
-        && positions.is_some_and(|(theirs, own)| !own.covers(theirs))
-}
-
 /// True for the writable one of two MySQL servers that replicate from each other.
 pub(super) fn is_active_source(server: &Report, other: &Report) -> bool {
     server.facts.is_writable

@@ -102,29 +102,6 @@ async fn a_primary_that_has_lost_its_data_is_followed_only_once_its_replica_does
 }
 
 #[tokio::test]
-async fn a_new_proxy_sends_no_writes_to_an_empty_primary_beside_a_replica_with_data() {
-    let mut primary = Postgres::start(None).await;
-    primary.sql("create table t (); select pg_switch_wal()");
-    let replica = primary.replica().await;
-    let site = Site::new(&[("a", primary.address()), ("b", replica.address())]);
-    let mut empty = Postgres::start(None).await;
-    let by_mistake = Site::new(&[("a", empty.address()), ("b", replica.address())]);
-    eventually_async("the replica streams", || async {
-        primary
-            .sql("select count(*) from pg_stat_replication where state = 'streaming'")
-            .trim()
-            == "1"
-    })
-    .await;
-    writes_go_to(&proxy(&by_mistake.config(EVENTUAL, POSTGRES)).await, "a").await;
-
-    empty.take_place_of(&mut primary).await;
-    let proxy = proxy(&site.config(EVENTUAL, POSTGRES)).await;
-    explains(&proxy, "is behind a replica").await;
-    write(&proxy, "").await.is_refusal(503, "no_leader");
-}
-
-#[tokio::test]
 async fn sentinels_that_count_from_zero_again_stop_no_writes_even_while_a_replica_is_down() {
     let ([_primary, replica], [a, b]) = pair().await;
     let address = free();

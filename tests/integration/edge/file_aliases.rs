@@ -355,6 +355,25 @@ async fn a_folder_that_is_restricted_as_a_whole_can_be_public_under_another_path
 }
 
 #[tokio::test]
+async fn a_protected_path_of_the_application_does_not_protect_its_styles_under_another_prefix() {
+    let app = Upstream::named("app");
+    let routes = [
+        "{ match: { path_prefix: /admin }, NOBODY, cluster: app }",
+        "{ match: { path_prefix: /static }, rewrite: { path_prefix: / }, files: www }",
+        "{ files: www, cluster: app }",
+    ];
+    let proxy = site(&routes, &["admin/base.css"], &app).await;
+    expect(
+        &proxy,
+        &[
+            ("/static/admin/base.css", "admin/base.css"),
+            ("/admin/base.css", "403"),
+        ],
+    )
+    .await;
+}
+
+#[tokio::test]
 async fn a_restricted_fallback_does_not_protect_the_shell_and_a_protected_copy_is_not_sent() {
     let app = Upstream::named("app");
     let routes = [

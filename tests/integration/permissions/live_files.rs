@@ -87,7 +87,7 @@ async fn a_list_that_is_replaced_all_the_time_also_lifts_a_ban() {
 #[tokio::test]
 async fn a_list_in_front_of_a_refusal_is_an_allowlist_even_if_its_route_has_a_limit() {
     let app = lasting();
-    let routes = "    match: { client_ip: '${file:list}' }\n    rate_limit: 1000/s\n  - direct_response: { status: 403 }\n";
+    let routes = "    match: { client_ip: '${file:list}' }\n    rate_limit: { rate: 1000/s }\n  - direct_response: { status: 403 }\n";
     let config = config(routes, &app);
     let proxy = Start::new(&config)
         .file("list", "192.0.2.1\n192.0.2.2\n")

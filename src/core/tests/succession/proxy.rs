@@ -179,26 +179,9 @@ impl Proxy {
             }
             let is_comparable = world.system == System::MariaDb || replica.history == primary.history;
             let has_later_timeline = world.system.has_timelines() && replica.history > primary.history;
-            let is_further = position(&replica.log) > position(&primary.log);
-            let streams_from = |server: usize| {
-                let (own, servers) = (&world.servers[server], &world.servers);
-                let Duty::ReplicaOf(source) = own.duty else {
-                    return None;
-                };
-                let is_linked = [own, &servers[source]]
-                    .iter()
-                    .all(|end| end.power == Power::Up && end.cluster == own.cluster);
-                is_linked.then_some(source)
-            };
-            let is_orphan =
-                streams_from(other).is_none() && (0..SERVERS).all(|any| streams_from(any) != Some(at));
             matches!(replica.duty, Duty::ReplicaOf(_))
-                && match replica.cluster == primary.cluster {
-                    true => has_later_timeline || (is_comparable && is_further),
-                    false => {
-                        world.system.has_timelines() && !self.state.has_identity() && is_further && is_orphan
-                    }
-                }
+                && replica.cluster == primary.cluster
+                && (has_later_timeline || (is_comparable && position(&replica.log) > position(&primary.log)))
         })
     }
 
