@@ -230,7 +230,7 @@ fn run(
         .event_interval(61)
         .build_local(LocalOptions::default())?;
     let parts = parts.clone();
-    runtime.block_on(async move {
+    let done = runtime.block_on(async move {
         let wheel = Wheel::new(parts.clock);
         tokio::task::spawn_local(wheel.clone().drive());
         let tools = Toolbox::new(wheel, Arc::clone(&parts.overload));
@@ -262,8 +262,13 @@ fn run(
             stopping: Vec::new(),
         }
         .obey(orders)
-        .await;
+        .await
     });
+    // Requests that are still running write their log lines when they are dropped, and the process must not exit before that.
+    drop(runtime);
+    if let Some(done) = done {
+        done.send(()).unwrap_or(());
+    }
     Ok(())
 }
 
@@ -314,7 +319,7 @@ struct RunningListener {
 }
 
 impl Orders {
-    async fn obey(mut self, mut orders: mpsc::UnboundedReceiver<WorkerOrder>) {
+    async fn obey(mut self, mut orders: mpsc::UnboundedReceiver<WorkerOrder>) -> Option<oneshot::Sender<()>> {
         while let Some(order) = orders.recv().await {
             match order {
                 WorkerOrder::Listen {
@@ -415,11 +420,11 @@ impl Orders {
                     // Each pool refers back to the list of pools, so dropping that would not close idle connections.
                     self.worker.pools.retain(|_, _| false);
                     self.worker.log.flush();
-                    done.send(()).unwrap_or(());
-                    return;
+                    return Some(done);
                 }
             }
         }
+        None
     }
 
     fn listen(

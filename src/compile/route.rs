@@ -170,7 +170,7 @@ fn one(
 ) -> Option<CompiledRoute> {
     let name = name(index, route);
     let matches = matches(&route.matches, policy.grpc_web.value, cx).map(|matches| MatchSettings {
-        client_ip: matched_clients(route, cx),
+        client_ip: matched_clients(index, route, cx),
         ..matches
     });
     let response_headers = policy::edits(policy.response_headers.as_ref(), cx);
@@ -304,17 +304,35 @@ fn chosen(written: &Sp<Option<WordOr<Auto, Duration>>>, own: Option<Duration>) -
 }
 
 /// The entries of `match.client_ip`. What the route does to these clients decides what is safe while their file is damaged.
-fn matched_clients(route: &written::Route, cx: &mut CompileContext<'_>) -> Vec<ipnet::IpNet> {
+fn matched_clients(index: usize, route: &written::Route, cx: &mut CompileContext<'_>) -> Vec<ipnet::IpNet> {
     let Some(written) = &route.matches.client_ip else {
         return Vec::new();
     };
     let refuses = (route.direct_response.as_ref()).is_some_and(|response| response.status.value >= 400);
-    let used = match (refuses, route.redirect.is_some()) {
+    let used = match (
+        refuses,
+        route.redirect.is_some() || only_restricts(index, cx.document),
+    ) {
         (true, _) => AddressUse::Blocks,
         (false, true) => AddressUse::Identifies,
         (false, false) => AddressUse::Admits,
     };
     cx.access_files.entries(written, used)
+}
+
+/// True if the route at `index` has an `allow`, and the next one sends everybody else to the same cluster without any.
+fn only_restricts(index: usize, document: &Document) -> bool {
+    let routes = document.config.routes.iter().zip(&document.effective.policies);
+    let mut routes = routes
+        .skip(index)
+        .map(|(route, policy)| (route, !policy.allow.0.is_empty()));
+    let (Some((own, true)), Some((next, false))) = (routes.next(), routes.next()) else {
+        return false;
+    };
+    !next.matches.span.is_written()
+        && next.listeners.is_none()
+        && own.cluster_names().next().is_some()
+        && (own.cluster_names().map(|name| name.as_str())).eq(next.cluster_names().map(|name| name.as_str()))
 }
 
 /// All conditions but `client_ip`, which only routes have.
