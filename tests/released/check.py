@@ -71,10 +71,11 @@ def format_tables(signatures: Signatures) -> str:
 
 def breaks(released: Signatures, workspace: Workspace) -> list[str]:
     current = describe(workspace, released)
+    hidden = workspace.hidden_paths()
     found = [
         f"{heading} is new and cannot grow: make it private, or give it a private field or #[non_exhaustive]"
         for heading, lines in current.items()
-        if heading not in released and any(map(CLOSED.fullmatch, lines))
+        if heading not in released and heading.split()[-1] not in hidden and any(map(CLOSED.fullmatch, lines))
     ]
     for heading, lines in released.items():
         if heading not in current:

@@ -38,6 +38,8 @@ BREAKING = {
     "new_closed_struct": ("", "pub struct S { pub a: u8 }"),
     "new_closed_tuple": ("", "pub struct S(pub u8);"),
     "new_unit_struct": ("", "pub struct S;"),
+    "new_type_with_one_hidden_path": ("", "#[doc(hidden)] pub mod m { pub enum E { A } } pub use m::E;"),
+    "hidden_afterwards": ("pub enum E { A }", "#[doc(hidden)] pub enum E { A, B }"),
     "new_closed_enum": ("", "pub enum E { A }"),
 }
 MOVED = "#[derive(Clone)] pub struct Moved; impl Moved { pub fn f(&self) {} }"
@@ -51,6 +53,7 @@ COMPATIBLE = {
     "grown_private_struct": ("pub struct S { a: u8 }", "pub struct S { a: u8, pub b: u8 }"),
     "grown_open_enum": ("#[non_exhaustive] pub enum E { A }", "#[non_exhaustive] pub enum E { A, B }"),
     "new_open_types": ("", "pub struct S(u8); #[non_exhaustive] pub struct T { pub a: u8 } #[non_exhaustive] pub enum E { A(u8) }"),
+    "new_hidden_types": ("", "#[doc(hidden)] pub enum E { A } #[doc(hidden)] pub mod m { pub struct S; }"),
     "new_private_type": ("", "mod m { pub struct Unreachable { pub a: u8 } }"),
 }
 

@@ -71,17 +71,24 @@ class Workspace:
             if item["crate_id"] == 0 and (key := crate.key(item["id"]))
         }
         self.paths: dict[Key, set[str]] = {}
+        self.documented: set[Key] = set()
         for name in crates:
-            self.visit(("module", name), name, [])
+            self.visit(("module", name), name, [], is_hidden=False)
 
-    def visit(self, key: Key, path: str, parents: list[Key]) -> None:
+    def visit(self, key: Key, path: str, parents: list[Key], is_hidden: bool) -> None:
         self.paths.setdefault(key, set()).add(path)
+        if not is_hidden:
+            self.documented.add(key)
         if key in self.definitions and key not in parents:
-            for name, child in self.exports(*self.definitions[key]):
-                self.visit(child, f"{path}::{name}", [*parents, key])
+            for name, child, item in self.exports(*self.definitions[key]):
+                self.visit(child, f"{path}::{name}", [*parents, key], is_hidden or "#[doc(hidden)]" in str(item["attrs"]))
 
-    def exports(self, crate: Crate, parent: Json) -> Iterator[tuple[str, Key]]:
-        """What can be imported from a module or an enum."""
+    def hidden_paths(self) -> set[str]:
+        """The paths of the items that can be reached only through something that is `#[doc(hidden)]`."""
+        return {path for key, paths in self.paths.items() if key not in self.documented for path in paths}
+
+    def exports(self, crate: Crate, parent: Json) -> Iterator[tuple[str, Key, Json]]:
+        """What can be imported from a module or an enum, each with the item or the `use` that provides it."""
         kind, inner = tagged(parent["inner"])
         if kind not in ("module", "enum"):
             return
@@ -89,7 +96,7 @@ class Workspace:
             source = item["inner"].get("use", item)
             key = crate.key(source["id"])
             if key and not source.get("is_glob"):
-                yield source["name"], key
+                yield source["name"], key, item
             elif key in self.definitions:
                 yield from self.exports(*self.definitions[key])
             elif private_module := crate.items([source["id"]]):
