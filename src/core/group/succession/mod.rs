@@ -10,7 +10,7 @@
 //! | The leader is gone or read-only. | A replica that has been promoted, or a server that lacks no known write. |
 //! | No leader is known, or several could succeed it. | The primary to which all evidence points, or nobody. |
 //!
-//! [`GroupState`](super::GroupState) feeds every report to [`Succession`], tells it which claims still hold, and asks it. It
+//! [`GroupState`](super::GroupState) feeds every report to `Succession`, tells it which claims still hold, and asks it. It
 //! orders the statements of a manager by their epochs itself. `standing` has the one state that is kept for each server, and
 //! `report` compares the data of two servers.
 //!
