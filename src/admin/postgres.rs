@@ -150,9 +150,16 @@ pub(super) async fn explain(
     let cluster = tcp.target.clusters().first().and_then(|id| snapshot.cluster(*id));
     let mut catalog = None;
     if let Some((cluster, database)) = cluster.zip(question.database) {
+        let mut listeners = snapshot
+            .listeners
+            .iter()
+            .flat_map(|listener| listener.all_postgres());
+        let pinning = listeners.find_map(|(name, _, postgres)| {
+            (**name == *found.0).then(|| Arc::clone(&postgres.pinning_extensions))
+        });
         let loading = tokio::time::timeout(
             Duration::from_secs(30),
-            Box::pin(cluster.load_catalog(&database, context.clock.now())),
+            Box::pin(cluster.load_catalog_for(&database, pinning, context.clock.now())),
         );
         let loaded = loading
             .await

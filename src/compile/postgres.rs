@@ -4,12 +4,13 @@ use bellwether_core::group::consistency::{OnStale, ReadFrom};
 use bellwether_core::group::{Operation, ReadPolicy};
 
 use super::{CompileContext, allow, breaker, policy};
+use bellwether_config::Sp;
 use bellwether_config::edge::AllowList;
 use bellwether_config::policy::OnLost;
-use bellwether_config::postgres::ListenerPostgres;
+use bellwether_config::postgres::{ListenerPostgres, PostgresPool};
 use bellwether_config::units::Cidr;
 use bellwether_snapshot::edge::AllowedNetworks;
-use bellwether_snapshot::postgres::{CapturedPostgres, PoolSettings, Postgres};
+use bellwether_snapshot::postgres::{CapturedPostgres, PoolControls, PoolSettings, PoolSizes, Postgres};
 use bellwether_snapshot::{LeaderTerms, OnLeaderChange, Tcp, TcpTarget};
 
 /// Each session is a connection that writes. The policy chooses among the replicas for its reads.
@@ -64,7 +65,33 @@ pub(super) fn sessions(written: &ListenerPostgres, cx: &mut CompileContext<'_>) 
         (pool.size, pool.wait) = (written.size.value as usize, written.wait.value);
         pool
     });
+    settings.pool_controls = (written.later().pool.value.as_ref().map(pool_controls)).unwrap_or_default();
+    settings.pinning_extensions = names(&written.later().pinning_extensions).collect();
     settings
+}
+
+fn pool_controls(written: &PostgresPool) -> PoolControls {
+    let count = |written: &Option<Sp<u32>>| written.as_ref().map(|count| count.value as usize);
+    let [databases, roles] = [&written.databases, &written.roles].map(|map| {
+        (map.iter().flat_map(|map| map.iter()))
+            .map(|(name, sizes)| {
+                let (size, min_size) = (count(&sizes.size), count(&sizes.min_size));
+                (name.value.clone(), PoolSizes { size, min_size })
+            })
+            .collect()
+    });
+    PoolControls {
+        min_size: written.min_size.value as usize,
+        idle_timeout: written.idle_timeout.value,
+        lifetime: written.lifetime.value,
+        databases,
+        roles,
+        console: names(&written.console).collect(),
+    }
+}
+
+fn names(written: &[Sp<String>]) -> impl Iterator<Item = String> {
+    written.iter().map(|name| name.value.clone())
 }
 
 fn networks(allowed: &AllowList<Cidr>, cx: &mut CompileContext<'_>) -> AllowedNetworks {

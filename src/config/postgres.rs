@@ -31,6 +31,8 @@ object! {
         trust: Option<Sp<Many<Cidr>>> = none;
         /// Turns on connection pooling, so that many client sessions share a few server connections.
         pool: Sp<Option<PostgresPool>> = "off";
+        /// The extensions and procedural languages that keep data for a session. A session that calls one of their volatile functions is [pinned](postgres-reference.md#pinned-sessions). A list that you set replaces the default one.
+        pinning_extensions: Sp<Many<String>> = "[dblink, http, hypopg, orafce, pg_background, pg_variables, pgtt, session_variable, set_user, pljava, pllua, plluau, plperl, plperlu, plpython3u, plr, pltcl, pltclu, plv8]";
     }
 }
 
@@ -41,6 +43,28 @@ object! {
         size: Sp<u32> = req in (1, 10_000);
         /// How long a transaction waits for a free connection before it fails with error 53300.
         wait: Sp<Duration> = "30s";
+        /// The number of connections to the primary that are opened in advance when a client connects, and that `idle_timeout` leaves open.
+        min_size: Sp<u32> = "0" in (0, 10_000);
+        /// Closes a server connection that has not been used for this long. The last one stays open while the pool has clients.
+        idle_timeout: Sp<Option<Duration>> = "10m" in (1, u32::MAX);
+        /// Replaces a server connection between two transactions once it is this old, which frees the memory of its process.
+        lifetime: Sp<Option<Duration>> = "1h" in (1, u32::MAX);
+        /// Other sizes for individual databases.
+        databases: Option<Sp<Map<PoolSizes>>> = none;
+        /// Other sizes for individual roles. These take precedence over `databases`.
+        roles: Option<Sp<Map<PoolSizes>>> = none;
+        /// The roles that may use the [read-only console](postgres-pool.md#use-pgbouncers-console-and-exporters), by connecting to the database `pgbouncer`.
+        console: Sp<Many<String>> = "[]";
+    }
+}
+
+object! {
+    /// The pool sizes of one role or database. As a shorthand, you can give just the value of `size`.
+    PoolSizes = "listener.postgres.pool.sizes", short size, #[non_exhaustive] {
+        /// The maximum number of connections.
+        size: Option<Sp<u32>> = none as "the pool's" in (1, 10_000);
+        /// The minimum number of connections.
+        min_size: Option<Sp<u32>> = none as "the pool's" in (0, 10_000);
     }
 }
 

@@ -4,14 +4,12 @@
 
 use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasherDefault, Hasher};
-use std::sync::Arc;
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::code_check::{CodeCheck, hash_of};
 use crate::effects::{
-    CALLS, DEFINES, DERIVED, DIFFERS, Effects, FOLDS, HIDDEN, HIDES, READS_ANY, READS_SETTINGS, SETS,
-    SETS_ANY, SETS_LOCALLY, TIMED, UNKNOWN, UNREADABLE, VOLATILE,
+    CALLS, DEFINES, DERIVED, DIFFERS, Effects, FOLDS, HIDDEN, HIDES, READS_ANY, READS_SETTINGS, SERIAL, SETS,
+    SETS_ANY, SETS_LOCALLY, TIMED, TYPED, UNKNOWN, UNREADABLE, VOLATILE,
 };
 use crate::sql::{self, Name, Traits};
 
@@ -56,41 +54,45 @@ pub struct Catalog {
     /// Settings that definitions reset.
     pub(crate) resets: Vec<Name>,
     logins: u64,
-    /// Hash of the names that may leave something which no reset removes, and of what `check` compares.
+    has_login_defaults: bool,
+    /// Hash of the functions that may leave something which no reset removes.
     hidden: u64,
-    pub(crate) check: Option<Arc<CodeCheck>>,
+    has_pinning_extension: bool,
     /// Equal for equal content.
     pub(crate) version: u64,
+    /// Changes with all DDL, including that which changes no judgement, such as a new table that hides another.
+    pub(crate) generation: u64,
 }
 
 impl Catalog {
-    /// The query for [`Self::of`]. It needs no privilege.
-    pub const DEFINITIONS: &str = concat!(
-        include_str!("catalog.sql"),
-        "union all select 'check', '', '', ",
-        hash_of!(needed)
-    );
+    /// The query for [`Self::of`]. It needs no privilege, and locks none of the database's own tables.
+    pub const DEFINITIONS: &str = include_str!("catalog.sql");
 
     /// A much cheaper query, whose one value changes when the result of [`Self::DEFINITIONS`] may have.
-    pub const FINGERPRINT: &str = concat!(
-        "select (",
-        include_str!("fingerprint.sql"),
-        ") || ",
-        hash_of!(needed)
-    );
+    pub const FINGERPRINT: &str = include_str!("fingerprint.sql");
 
     /// The query whose rows are to be [added](Self::add). It marks more names than [`Self::DEFINITIONS`].
     pub const QUERY: &str = include_str!("released.sql");
 
-    /// Judges the rows of [`Self::DEFINITIONS`], which takes a moment if there is much code.
+    /// Judges the rows of [`Self::DEFINITIONS`], which takes a moment if there is much code. Every extension may keep session data.
     #[must_use]
     pub fn of(rows: &[[&str; 4]]) -> Self {
+        Self::judging(rows, "", |_| true)
+    }
+
+    /// The same with the result of [`Self::FINGERPRINT`], where only the extensions and languages for which `pins` is true keep data.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn judging(rows: &[[&str; 4]], fingerprint: &str, pins: impl Fn(&str) -> bool) -> Self {
         let mut catalog = Self::default();
         let fixed: Vec<_> = (rows.iter().filter(|[kind, ..]| *kind == "fixed"))
             .map(|[_, name, ..]| name.as_bytes())
             .collect();
         let (mut users, mut due) = (HashMap::<Name, Vec<usize>>::new(), BTreeSet::new());
-        for (index, row @ [kind, _, _, code]) in rows.iter().enumerate() {
+        for (index, row @ [kind, name, nature, code]) in rows.iter().enumerate() {
+            if *nature == "extension" && !pins(code) {
+                continue;
+            }
             let hash = (row.iter()).fold(0, |hash, column| xxh3_64_with_seed(column.as_bytes(), hash));
             catalog.version = catalog.version.wrapping_add(hash);
             match *kind {
@@ -100,9 +102,17 @@ impl Catalog {
                 "default" => catalog.defaults.extend(
                     (code.split_terminator(' ').take(MAX_SETTINGS)).map(|name| name.as_bytes().into()),
                 ),
-                "logins" => catalog.logins = hash,
-                "check" => (catalog.hidden, catalog.check) = (hash, CodeCheck::new(code).map(Arc::new)),
+                "logins" => (catalog.logins, catalog.has_login_defaults) = (hash, !name.is_empty()),
                 "fixed" | "version" => {}
+                _ if *nature == "extension" => {
+                    catalog.has_pinning_extension = true;
+                    catalog.mark(kind, name, HIDDEN, 0);
+                }
+                _ if *nature == "typed" => {
+                    catalog.hidden ^= hash;
+                    catalog.mark(kind, name, TYPED, 0);
+                }
+                _ if *nature == "serial" => _ = catalog.mark(kind, name, SERIAL, 0),
                 _ => {
                     for name in sql::names(code) {
                         users.entry(name).or_default().push(index);
@@ -121,6 +131,7 @@ impl Catalog {
                 }
             }
         }
+        catalog.generation = xxh3_64_with_seed(fingerprint.as_bytes(), catalog.version);
         catalog.resets.sort_unstable();
         catalog.resets.dedup();
         let defined: Vec<usize> = due.iter().copied().collect();
@@ -137,16 +148,16 @@ impl Catalog {
             }
         }
         catalog.hidden ^= (catalog.names.iter())
-            .filter(|(_, marks)| (marks.anywhere | marks.called | marks.written) & HIDES != 0)
+            .filter(|(_, marks)| (marks.anywhere | marks.called | marks.written) & (HIDES | TYPED) != 0)
             .fold(0, |all, (name, _)| all ^ xxh3_64(name));
         catalog
     }
 
     /// Changes when older connections must no longer be shared: a login would get other defaults, or they may have run code that
-    /// was taken for harmless.
+    /// was taken for harmless. It is zero if neither can be the case, so that connections from before the first catalog stay in use.
     #[must_use]
     pub const fn era(&self) -> u64 {
-        self.logins ^ self.hidden
+        self.hidden ^ if self.has_login_defaults { self.logins } else { 0 }
     }
 
     /// Changes when a login would get other defaults from its role or database.
@@ -156,7 +167,7 @@ impl Catalog {
 
     /// True if the database has an extension that may keep data for a session, which no reset removes.
     pub(crate) const fn keeps_session_data(&self) -> bool {
-        self.check.is_some()
+        self.has_pinning_extension
     }
 
     /// Effects of code whose text the proxy does not see. The server can be asked for them, unless it has called such an extension.
@@ -196,6 +207,7 @@ impl Catalog {
             "immutable" | "derived" => effects | DERIVED,
             "volatile" => effects | DERIVED | VOLATILE,
             "differs" => effects | DIFFERS,
+            "unreadable" => effects | self.unreadable() | DIFFERS,
             _ => effects | HIDDEN,
         };
         (effects, traits.if_written)
@@ -233,6 +245,7 @@ impl Catalog {
         self.version = self
             .version
             .wrapping_add(xxh3_64(format!("{kind} {marks} {name}").as_bytes()));
+        self.generation = self.version;
         let of = |bit: u8, effects| if marks & bit == 0 { 0 } else { effects };
         self.mark(
             kind,

@@ -73,9 +73,21 @@ pub(crate) const BINDS_SETTINGS: Effects = 1 << 35;
 pub(crate) const TRANSIENT: Effects = 1 << 36;
 /// Resets a setting and may use it before the proxy can send anything else.
 pub(crate) const RESETS_MIDWAY: Effects = 1 << 37;
+/// Adds rows, or gives a column its default.
+pub(crate) const INSERTS: Effects = 1 << 38;
+/// Writes to a table whose defaults come from a sequence.
+pub(crate) const SERIAL: Effects = 1 << 39;
+/// Runs a PL/pgSQL function with a variable whose type differs between schemas. The server resolves it once for each process.
+pub(crate) const TYPED: Effects = 1 << 40;
+/// Changes the search path, or the role that `$user` in it stands for.
+pub(crate) const REPATHS: Effects = 1 << 41;
+/// Does nothing but call `pg_cancel_backend` or `pg_terminate_backend`.
+pub(crate) const SIGNALS: Effects = 1 << 42;
 
+/// With both of these bits, a statement changes `currval` and `lastval`.
+pub(crate) const DRAWS: Effects = INSERTS | SERIAL;
 /// May do anything that an inspection can find.
-pub(crate) const UNREADABLE: Effects = PARTS | UNSYNCS | WRITES;
+pub(crate) const UNREADABLE: Effects = PARTS | UNSYNCS | WRITES | DRAWS;
 /// May do anything to its session.
 pub(crate) const HIDDEN: Effects = UNREADABLE | HIDES;
 pub(crate) const CHANGES_SESSION: Effects = PARTS | releases(PARTS) | HIDES | SETS_LOCALLY;

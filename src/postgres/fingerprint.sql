@@ -8,6 +8,9 @@ select concat_ws(' ', pg_conf_load_time(), count(*), sum(hashtext(oid || ' ' || 
     union all select oid, xmin from pg_trigger where tgrelid in (select oid from lasting)
     union all select oid, xmin from pg_attrdef where adrelid in (select oid from lasting)
     union all select inhrelid, xmin from pg_inherits where inhrelid in (select oid from lasting)
+    union all select attrelid, xmin from pg_attribute
+    where (attisdropped or attcollation not in (0, 100)) and attrelid in (select oid from lasting)
+    union all select oid, xmin from pg_type where oid >= 16384 and typrelid = 0 and typelem = 0
     union all select oid, xmin from pg_policy
     union all select setrole, xmin from pg_db_role_setting
     union all select oid, xmin from pg_constraint where contypid >= 16384 or (contype = 'c' and conrelid in (select oid from lasting))

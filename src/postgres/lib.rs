@@ -3,7 +3,6 @@
 //! Nothing here reads a socket or a clock. [`Session`] takes the bytes of a client and its servers, and says what it needs next.
 
 mod catalog;
-mod code_check;
 mod effects;
 pub mod frame;
 pub mod password;
@@ -14,10 +13,14 @@ mod sql;
 pub mod startup;
 
 pub use catalog::Catalog;
+#[doc(hidden)]
+pub use pool::Affinity;
 pub use pool::{Grant, Pool, Wish};
 pub use report::Report;
 pub use session::{
     Backend, Bond, Conditions, Demand, Greeting, Hindrance, Loss, News, Offer, Peer, Recall, Role, Session,
     Step,
 };
+#[doc(hidden)]
+pub use sql::Signal;
 pub use sql::{Obstacle, Verdict, judge};

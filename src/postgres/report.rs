@@ -45,6 +45,11 @@ impl Report {
         "the proxy cannot return a setting to its value from the connection options in the middle of this statement",
         "The statement has not been executed. Connect again, and send RESET as a statement of its own.",
     );
+    pub(crate) const FOREIGN_TYPES: Self = Self::fixed(
+        "0A000",
+        "this server connection has cached the types of a PL/pgSQL function under another search_path",
+        "The statement has not been executed. Connect again, and set search_path before the transaction begins.",
+    );
     pub(crate) const REPLICA_LOST: Self = Self::fixed(
         "40001",
         "the replica was lost in the middle of the result",
@@ -112,7 +117,9 @@ impl Report {
         frame::write(out, b'E', &[fields]);
     }
 
-    pub(crate) fn write_error(&self, out: &mut BytesMut) {
+    /// Writes it as the error of one request.
+    #[doc(hidden)]
+    pub fn write_error(&self, out: &mut BytesMut) {
         self.write(out, b'E', b"ERROR");
     }
 

@@ -26,6 +26,43 @@ pub struct Postgres {
     pub trust: Option<AllowedNetworks>,
     /// Set if sessions share connections.
     pub pool: Option<PoolSettings>,
+    /// The other settings of `pool`.
+    #[doc(hidden)]
+    pub pool_controls: PoolControls,
+    /// The extensions and languages whose functions pin a session.
+    #[doc(hidden)]
+    pub pinning_extensions: Arc<[String]>,
+}
+
+/// The sizes that are configured for one role or database.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, Default)]
+pub struct PoolSizes {
+    pub size: Option<usize>,
+    pub min_size: Option<usize>,
+}
+
+/// What a listener's `pool` sets apart from its [`PoolSettings`].
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct PoolControls {
+    pub min_size: usize,
+    pub idle_timeout: Option<Duration>,
+    pub lifetime: Option<Duration>,
+    pub databases: HashMap<String, PoolSizes>,
+    pub roles: HashMap<String, PoolSizes>,
+    /// The roles that may use the console.
+    pub console: Vec<String>,
+}
+
+/// The limits of the pool of one role and database.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct PoolLimits {
+    pub size: usize,
+    pub min_size: usize,
+    pub idle_timeout: Option<Duration>,
+    pub lifetime: Option<Duration>,
 }
 
 /// Limits of the pools of a listener.
@@ -44,6 +81,22 @@ impl Postgres {
     pub fn admits(&self, role: &str, client: IpAddr) -> bool {
         let rule = self.roles.get(role).or_else(|| self.roles.get("*"));
         rule.is_none_or(|networks| networks.admit_indexed(client))
+    }
+
+    /// The limits for this role and database, if the listener has a pool.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn pool_limits(&self, role: &str, database: &str) -> Option<PoolLimits> {
+        let controls = &self.pool_controls;
+        let own = [controls.roles.get(role), controls.databases.get(database)];
+        let size = (own.iter().find_map(|sizes| (*sizes)?.size)).unwrap_or(self.pool?.size);
+        let min_size = (own.iter().find_map(|sizes| (*sizes)?.min_size)).unwrap_or(controls.min_size);
+        Some(PoolLimits {
+            size,
+            min_size: min_size.min(size),
+            idle_timeout: controls.idle_timeout,
+            lifetime: controls.lifetime,
+        })
     }
 }
 

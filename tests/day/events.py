@@ -216,6 +216,20 @@ async def migration(day: Day) -> None:
     await day.database.migrate([cell.stack.table for cell in day.cells], 3)
 
 
+@event("locked_table", suits=lambda stack: stack.has_sessions)
+async def locked_migration(day: Day) -> None:
+    """One step locks a table that the applications do not use, while other steps are committed and a proxy starts."""
+    async with day.database.locked_table():
+        for cell in day.cells:
+            await cell.add_proxy(1)
+            for _ in range(cell.stack.users_per_proxy):
+                cell.users.append(await cell.new_user(ProxyWay(cell.proxies[-1:], 0)))
+                cell.keep_working(cell.users[-1])
+        for _ in range(STALL):
+            await day.database.script(f"CREATE TABLE step_{uuid.uuid4().hex} (id serial)")
+            await asyncio.sleep(1)
+
+
 @event("take_connection")
 async def storm(day: Day) -> None:
     """Other clients take every connection of the primary, also those that become free."""

@@ -67,9 +67,9 @@ async def running(lab: Lab, schema: str = "", **settings: object) -> AsyncIterat
 
 
 @contextlib.asynccontextmanager
-async def ours(servers: Streaming, level: str, workers: int, has_pool: bool = True) -> AsyncIterator[tuple[Side, SqlProxy]]:
+async def ours(servers: Streaming, level: str, workers: int | None, has_pool: bool = True) -> AsyncIterator[tuple[Side, SqlProxy]]:
     async with SqlProxy(servers, f"{level}-{workers}", {"sql": level}, threads=workers, pool=SIZE if has_pool else None) as proxy:
-        name = f"Bellwether, `{level}`, {workers} worker{'s' if workers > 1 else ''}"
+        name = f"Bellwether, `{level}`" + (f", {workers} worker{'s' if workers > 1 else ''}" if workers else "")
         yield Side(name, proxy.program, proxy.ports["sql"]), proxy
 
 

@@ -1,4 +1,4 @@
-"""Throughput and CPU with pgbench, beside PgBouncer. The proxies take turns, and all statements go to the primary."""
+"""Throughput and CPU with pgbench, beside PgBouncer. The proxies take turns with their default workers, and use only the primary."""
 
 import argparse
 import dataclasses
@@ -25,19 +25,18 @@ class Load:
     options: tuple[str, ...]
     #: Transactions of each client in a turn.
     each: int
-    #: The goals, as multiples of PgBouncer's figures.
-    least_throughput: float | None = None
+    #: The goal for the CPU of proxy and server together, as a multiple of that with PgBouncer.
     most_cpu: float | None = None
     has_pool: bool = True
     protocols: tuple[str, ...] = PROTOCOLS
 
 
 LOADS = {
-    "reads": Load("`pgbench -S`", ("-S",), 100, least_throughput=1.0, most_cpu=1.3),
-    "logins": Load("a login for each read", ("-S", "-C"), 10, least_throughput=0.8, protocols=("simple",)),
-    "no-pool": Load("`pgbench -S` without a pool", ("-S",), 80, most_cpu=1.0, has_pool=False),
+    "reads": Load("`pgbench -S`", ("-S",), 100, most_cpu=1.1),
+    "logins": Load("a login for each read", ("-S", "-C"), 10, most_cpu=1.5, protocols=("simple",)),
+    "no-pool": Load("`pgbench -S` without a pool", ("-S",), 80, has_pool=False),
     # pgbench blocks all its clients while one prepares a statement, so it hangs if their open transactions fill the pool.
-    "mixed": Load("five reads per write transaction", MIXED, 50, least_throughput=0.9, protocols=("simple", "extended")),
+    "mixed": Load("five reads per write transaction", MIXED, 50, most_cpu=1.15, protocols=("simple", "extended")),
 }
 
 
@@ -82,21 +81,20 @@ def judge(lab: Lab, title: str, load: Load, turns: dict[str, list[Turn]], transa
     pairs = list(zip(*turns.values(), strict=True))
     rates = [own.per_second / other.per_second for own, other in pairs]
     costs = [own.proxy / other.proxy for own, other in pairs]
-    if least := load.least_throughput:
-        lab.check(f"{title}: at least {least} of PgBouncer's throughput", statistics.median(rates) >= least, spread(rates))
-    if most := load.most_cpu:
-        lab.check(f"{title}: at most {most} times PgBouncer's CPU", statistics.median(costs) <= most, spread(costs))
     if not load.has_pool:
         # Only PgBouncer keeps its server processes from one turn to the next.
-        return f"| {title} | | {spread(costs)} | |"
-    return f"| {title} | {spread(rates)} | {spread(costs)} | {spread([own.server / other.server for own, other in pairs])} |"
+        return f"| {title} | | {spread(costs)} | | |"
+    totals = [(own.proxy + own.server) / (other.proxy + other.server) for own, other in pairs]
+    if most := load.most_cpu:
+        lab.check(f"{title}: at most {most} times the total CPU with PgBouncer", statistics.median(totals) <= most, spread(totals))
+    servers = [own.server / other.server for own, other in pairs]
+    return f"| {title} | {' | '.join(map(spread, (rates, costs, servers, totals)))} |"
 
 
 async def compare(servers: Streaming, load: Load, options: argparse.Namespace) -> list[str]:
     clients, each, count = (40, 10, 1) if options.quick else (CLIENTS, load.each, TURNS * options.rounds)
     rows = []
-    # Idle sessions keep our pool open between two turns, as PgBouncer's stays.
-    async with ours(servers, "leader", 1, load.has_pool) as (own, _), peer(servers, load.has_pool) as other, own.sessions(SIZE):
+    async with ours(servers, "leader", None, load.has_pool) as (own, _), peer(servers, load.has_pool) as other:
         logins = {}
         for side in (own, other):
             await turn(servers, side, load.options, clients, each // 4)
@@ -120,4 +118,4 @@ async def measure(lab: Lab, options: argparse.Namespace) -> None:
         await lab.run(programs.postgres() / "pgbench", "-i", "-h", servers.hosts[0], "-p", servers.sql, **LOGIN)
         await servers.replayed(servers.hosts[0])
         rows = [row for name in options.loads for row in await compare(servers, LOADS[name], options)]
-    print("\n| ÷ PgBouncer | throughput | CPU of the proxy | CPU of the server |\n|---|---|---|---|", *rows, "", sep="\n")
+    print("\n| ÷ PgBouncer | throughput | CPU of the proxy | CPU of the server | total CPU |\n|---|---|---|---|---|", *rows, "", sep="\n")

@@ -1,4 +1,4 @@
-"""Tenants under row security share a pool, with errors and cancels. PgBouncer is the control: it shows them each other's rows."""
+"""Tenants with row security or their own schemas share a pool, with errors and cancels. PgBouncer is the control, which mixes them up."""
 
 import asyncio
 import collections
@@ -20,12 +20,22 @@ SCHEMA = """
     ALTER TABLE accounts ENABLE ROW LEVEL SECURITY;
     CREATE POLICY own ON accounts USING (tenant IN (current_user::text, current_setting('app.tenant', true)));
 """ + "".join(f"CREATE ROLE {tenant} ROLE shop; INSERT INTO accounts VALUES ('{tenant}');" for tenant in TENANTS)
+# Each tenant's own table also names a neighbour, and every other one has these two columns in the opposite order.
+SCHEMA += "".join(
+    f"""CREATE SCHEMA own_{tenant} AUTHORIZATION shop CREATE TABLE accounts ({columns}, visits int DEFAULT 0);
+    INSERT INTO own_{tenant}.accounts (tenant, neighbour) VALUES ('{tenant}', '{TENANTS[number - 1]}');"""
+    for number, tenant in enumerate(TENANTS)
+    for columns in [("tenant text, neighbour text", "neighbour text, tenant text")[number % 2]]
+) + """CREATE FUNCTION owner() RETURNS text STABLE LANGUAGE plpgsql
+    AS 'DECLARE account accounts%ROWTYPE; BEGIN SELECT * INTO account FROM accounts; RETURN account.tenant; END';"""
+CALL = "SELECT owner() AS tenant"
 READ = "SELECT tenant FROM accounts"
 # In the control, a session can see the rows of two tenants, and must not deadlock on them.
 WRITE = "UPDATE accounts SET visits = visits + 1 WHERE tenant = $1 RETURNING tenant"
 LOCAL = "SET LOCAL app.tenant = '{}'"
+PATH = "SET search_path = own_{}, public"
 # How a session names its tenant. Each tenant has a session of each kind.
-NAMINGS = ("SET app.tenant = '{}'", "SELECT set_config('app.tenant', '{}', false)", "SET ROLE {}", LOCAL)
+NAMINGS = ("SET app.tenant = '{}'", "SELECT set_config('app.tenant', '{}', false)", "SET ROLE {}", LOCAL, PATH)
 
 
 class Tally:
@@ -57,7 +67,7 @@ class Client:
         self.tally.missing += len(expected - seen)
 
     async def read(self) -> None:
-        await self.look(READ)
+        await self.look(CALL if self.naming == PATH and self.random.random() < 0.1 else READ)
 
     async def write(self) -> None:
         async with self.session.transaction():

@@ -27,16 +27,21 @@ const USUAL_PAUSE: u32 = 20;
 const PAUSE_AFTER_DDL: u32 = 3;
 /// The server's statistics can lag, so they stand in for a load only for this long.
 const WHILE_UNCHANGED: Duration = Duration::from_mins(1);
+/// Time for which a catalog outlasts its last session, so that it still fits the connections that a pool has kept.
+const UNUSED: Duration = Duration::from_mins(15);
 /// Sets of unknown names that are remembered. The oldest are looked up again when they are next used.
 const MAX_LOOKUPS: usize = 256;
 
+/// A database has one catalog for each list of pinning extensions that its listeners have.
 #[derive(Default)]
-pub(super) struct Catalogs(Mutex<HashMap<String, Arc<SharedCatalog>>>);
+pub(super) struct Catalogs(Mutex<HashMap<String, Vec<Arc<SharedCatalog>>>>);
 
 /// The catalog of one database.
 #[derive(Debug, Default)]
 pub struct SharedCatalog {
     database: String,
+    /// The extensions that pin a session. Without a list, all do.
+    pinning: Option<Arc<[String]>>,
     loaded: ArcSwap<LoadedCatalog>,
     /// Counts commits with DDL.
     definitions: AtomicU64,
@@ -71,6 +76,13 @@ impl LoadedCatalog {
     #[must_use]
     pub const fn has_failed(&self) -> bool {
         self.has_failed
+    }
+
+    /// True once a load has succeeded.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn is_loaded(&self) -> bool {
+        !self.fingerprint.is_empty()
     }
 
     /// True if it is recent, and has all up to this count of [`SharedCatalog::definitions`].
@@ -177,12 +189,12 @@ impl SharedCatalog {
             return Ok((known.to_owned(), None));
         }
         let (connection, result) = if let Some(kept) = self.connection.take(cluster, index)
-            && let Ok(found) = within(QUESTION, kept.catalog(known)).await
+            && let Ok(found) = within(QUESTION, kept.catalog(known, self.pinning.clone())).await
         {
             (kept, Ok(found))
         } else {
             let new = PostgresConnection::open(cluster, index, Some(&self.database)).await?;
-            let result = new.catalog(known).await;
+            let result = new.catalog(known, self.pinning.clone()).await;
             (new, result)
         };
         match result.is_ok() && !is_own {
@@ -245,11 +257,9 @@ impl SharedCatalog {
         );
         match result {
             Ok((fingerprint, catalog)) => {
-                if catalog.is_none() {
-                    looked_up.retain(|names| !last.looked_up.contains(names));
-                    looked_up.extend(&last.looked_up);
-                    looked_up.truncate(MAX_LOOKUPS);
-                }
+                looked_up.retain(|names| !last.looked_up.contains(names));
+                looked_up.extend(&last.looked_up);
+                looked_up.truncate(MAX_LOOKUPS);
                 let interval = (took * USUAL_PAUSE).clamp(INTERVAL, TIME_LIMIT);
                 LoadedCatalog {
                     catalog: catalog.map_or_else(|| Arc::clone(&last.catalog), Arc::new),
@@ -296,17 +306,36 @@ impl Cluster {
     /// The catalog of a database to which a client has logged in.
     #[must_use]
     pub fn catalog(&self, database: &str, now: Moment) -> Arc<SharedCatalog> {
+        self.catalog_for(database, None, now)
+    }
+
+    /// The same for a listener on which only these extensions pin a session.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn catalog_for(
+        &self,
+        database: &str,
+        pinning: Option<&Arc<[String]>>,
+        now: Moment,
+    ) -> Arc<SharedCatalog> {
         let mut all = self.state.postgres.catalogs.0.lock();
-        if !all.contains_key(database) {
-            all.retain(|_, other| Arc::strong_count(other) > 1 || other.get(now).1);
+        let mut known = all.get(database).into_iter().flatten();
+        if let Some(known) = known.find(|known| known.pinning.as_ref() == pinning) {
+            return Arc::clone(known);
         }
-        let new = |database: &String| {
-            Arc::new(SharedCatalog {
-                database: database.clone(),
-                ..SharedCatalog::default()
-            })
-        };
-        Arc::clone(all.entry(database.to_owned()).or_insert_with_key(new))
+        all.retain(|_, others| {
+            others.retain(|other| {
+                Arc::strong_count(other) > 1 || now.since(other.loaded.load().valid_until) < UNUSED
+            });
+            !others.is_empty()
+        });
+        let new = Arc::new(SharedCatalog {
+            database: database.to_owned(),
+            pinning: pinning.cloned(),
+            ..SharedCatalog::default()
+        });
+        all.entry(database.to_owned()).or_default().push(Arc::clone(&new));
+        new
     }
 
     /// Reads a catalog from the primary. The caller limits the time.
@@ -314,13 +343,24 @@ impl Cluster {
     /// # Errors
     /// There is none, or it cannot be asked.
     pub async fn load_catalog(&self, database: &str, now: Moment) -> Result<Catalog, Failure> {
+        self.load_catalog_for(database, None, now).await
+    }
+
+    /// The same for a listener on which only these extensions pin a session.
+    #[doc(hidden)]
+    pub async fn load_catalog_for(
+        &self,
+        database: &str,
+        pinning: Option<Arc<[String]>>,
+        now: Moment,
+    ) -> Result<Catalog, Failure> {
         let connection = PostgresConnection::open(
             self,
             self.primary(now).ok_or_else(Failure::silent)?,
             Some(database),
         )
         .await?;
-        let catalog = connection.catalog("").await;
+        let catalog = connection.catalog("", pinning).await;
         connection.close().await;
         Ok(catalog?.1.unwrap_or_default())
     }

@@ -54,6 +54,18 @@ impl std::fmt::Debug for Shared {
     }
 }
 
+/// The facts about a primary that can make a pool's idle connections unwelcome or outdated.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Survey {
+    /// The number of further connections that it would accept.
+    pub free_connections: i64,
+    /// The databases that a statement needs for itself, such as `DROP DATABASE`.
+    pub claimed_databases: Vec<String>,
+    /// A value that changes when a new connection might differ from an open one.
+    pub logins: String,
+}
+
 struct VerifierSource {
     endpoint: u64,
     settings: Option<DatabaseSettings>,
@@ -135,6 +147,31 @@ impl Cluster {
             })
             .await;
         free.unwrap_or_else(|failure| (failure.kind == FailureKind::Busy).then_some(0))
+    }
+
+    /// Surveys the primary. None if there is none, or it does not answer.
+    #[doc(hidden)]
+    pub async fn survey_postgres(&self, now: Moment) -> Option<Survey> {
+        let asking = self.ask_postgres(self.primary(now)?, |source| async move {
+            source.connection.survey().await
+        });
+        asking.await.ok()
+    }
+
+    /// What the primary stores of the password of a role that may log in.
+    ///
+    /// # Errors
+    /// There is no primary, or it does not tell.
+    #[doc(hidden)]
+    pub async fn postgres_login_verifier(&self, role: &str, now: Moment) -> Result<Option<String>, Failure> {
+        let index = self.primary(now).ok_or_else(Failure::silent)?;
+        self.ask_postgres(index, |source| async move {
+            match source.connection.may_log_in(role).await? {
+                true => source.connection.verifier(role).await,
+                false => Ok(None),
+            }
+        })
+        .await
     }
 
     /// Runs a query on the connection that all sessions share, and opens that again if it has broken.

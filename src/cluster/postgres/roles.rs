@@ -61,8 +61,7 @@ pub struct SharedRole {
     habit: Mutex<Habit>,
     has_new_password: AtomicBool,
     next_password_test: Mutex<Moment>,
-    /// One for each [`Recall`].
-    recalls: [AtomicBool; 2],
+    recalls: Mutex<Option<Recall>>,
 }
 
 /// How the last sessions of a role have lived.
@@ -124,16 +123,15 @@ impl SharedRole {
         is_due
     }
 
-    /// Where its sessions have asked for an ID that an earlier transaction has drawn.
+    /// The most that [`Self::note_recall`] has been told. The proxy itself uses neither.
     pub fn recalls(&self) -> Option<Recall> {
-        [Recall::Unusual, Recall::Usual]
-            .into_iter()
-            .find(|recall| self.recalls[*recall as usize].load(Ordering::Relaxed))
+        *self.recalls.lock()
     }
 
-    /// Takes note of that.
+    /// Takes note of where a session has asked for an ID that an earlier transaction has drawn.
     pub fn note_recall(&self, recall: Recall) {
-        self.recalls[recall as usize].store(true, Ordering::Relaxed);
+        let mut recalls = self.recalls.lock();
+        *recalls = recalls.max(Some(recall));
     }
 
     /// What to expect of a new session.

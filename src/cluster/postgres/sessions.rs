@@ -1,10 +1,13 @@
 //! The open sessions: for a cancel to find its own, for a pause to wait for their transactions, and for operators to see.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering, fence};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicU64, Ordering, fence};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
+use bellwether_core::Moment;
+use bellwether_postgres::Signal;
 use parking_lot::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot};
@@ -41,6 +44,7 @@ struct Shown {
     is_busy: AtomicBool,
     activity: AtomicU8,
     process: AtomicU32,
+    since: AtomicU64,
     view: Mutex<SessionView>,
 }
 
@@ -106,6 +110,22 @@ pub struct SessionView {
     pub bond_in_pause: Option<String>,
     /// True if it has a `LISTEN`.
     pub listens: bool,
+    /// When its client has connected.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub connected: Moment,
+    /// When its `state` has begun, if it is in a pool.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub since: Moment,
+    /// The address to which its client has connected.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub local: Option<SocketAddr>,
+    /// True if its client uses TLS.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub has_tls: bool,
 }
 
 /// Sessions that keep a pause from being complete.
@@ -144,6 +164,9 @@ pub enum SessionOrder {
     Settle(oneshot::Sender<()>),
     /// End at once.
     End,
+    /// End as after `pg_terminate_backend`.
+    #[doc(hidden)]
+    Terminate,
 }
 
 /// The entry of one session.
@@ -168,6 +191,12 @@ impl Registration {
     /// Says what it does.
     pub fn set_activity(&self, activity: Activity) {
         self.shown.activity.store(activity as u8, Ordering::Relaxed);
+    }
+
+    /// Says when that has begun.
+    #[doc(hidden)]
+    pub fn set_since(&self, since: Moment) {
+        self.shown.since.store(since.as_nanos(), Ordering::Relaxed);
     }
 
     /// Says which process of the primary serves it.
@@ -205,6 +234,7 @@ impl Shown {
     fn view(&self) -> SessionView {
         SessionView {
             state: self.activity(),
+            since: Moment::from_nanos(self.since.load(Ordering::Relaxed)),
             process: Some(self.process.load(Ordering::Relaxed)).filter(|id| *id != 0),
             ..self.view.lock().clone()
         }
@@ -246,7 +276,30 @@ impl Cluster {
         true
     }
 
-    /// The same in the process that this one has replaced. No server knows the key of a session in a pool.
+    /// Passes a signal to the session of this role that has got its process ID at login. False if there is none.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn signal_session(&self, role: &str, signal: Signal) -> bool {
+        let (id, sessions) = (signal.process.to_be_bytes(), self.sessions());
+        let mut named = (sessions.range((id.to_vec(), 0)..)).take_while(|((key, _), _)| key.starts_with(&id));
+        let Some((_, (_, session))) = named.find(|(_, (shown, _))| shown.view.lock().role == role) else {
+            return false;
+        };
+        let order = match signal.terminates {
+            true => SessionOrder::Terminate,
+            false => SessionOrder::Cancel(Cancel {
+                _done: oneshot::channel().0,
+            }),
+        };
+        // If it can be queued now, it is handled before any statement that follows the sender's result.
+        if let Err(mpsc::error::TrySendError::Full(order)) = session.try_send(order) {
+            let session = session.clone();
+            tokio::spawn(async move { session.send(order).await });
+        }
+        true
+    }
+
+    /// The same as [`Self::cancel_session`] in the process that this one has replaced. No server knows the key of a session in a pool.
     pub async fn cancel_in_predecessor(&self, key: &[u8]) -> bool {
         let (found, is_found) = oneshot::channel();
         if let Some(predecessor) = PREDECESSOR.get() {

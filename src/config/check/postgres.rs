@@ -25,6 +25,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
             other_actions(listener, out);
         }
         keys(postgres, out);
+        pool_sizes(postgres, out);
         cluster_exists(
             config,
             &format!("listener `{}`", name.value),
@@ -87,6 +88,28 @@ fn keys(postgres: &ListenerPostgres, out: &mut Diagnostics) {
             breaker.scope.key,
             "here each endpoint has its own breaker",
         ));
+    }
+}
+
+/// An inherited minimum gives way to a smaller size, but one that stands beside its size contradicts it.
+fn pool_sizes(postgres: &ListenerPostgres, out: &mut Diagnostics) {
+    let Some(pool) = &postgres.later().pool.value else {
+        return;
+    };
+    let maps = pool.databases.iter().chain(&pool.roles);
+    let own = (maps.flat_map(|map| map.iter()))
+        .filter_map(|(_, sizes)| sizes.min_size.as_ref().zip(sizes.size.as_ref()));
+    for (min, size) in own.chain([(&pool.min_size, &pool.size)]) {
+        if min.value > size.value {
+            out.push(
+                Diagnostic::error("E0312", "the pool's `min_size` is larger than its `size`")
+                    .at(
+                        min.span,
+                        format!("the pool has at most {} connections", size.value),
+                    )
+                    .help("lower `min_size`, or raise `size`"),
+            );
+        }
     }
 }
 

@@ -10,8 +10,35 @@ use std::collections::VecDeque;
 use std::task::Waker;
 use std::time::Duration;
 
-/// Time for which a connection outlasts its last session. `DROP DATABASE` waits five seconds for it.
+/// The idle time of [`Pool::sweep`].
 const LINGER: Duration = Duration::from_secs(1);
+/// A waiting session may go before those that came this much earlier, if the free connection suits it better.
+const OVERTAKING: Duration = Duration::from_millis(5);
+/// The number of waiting sessions that are considered for that.
+const CANDIDATES: usize = 64;
+/// Connections beyond the size that urgent sessions may open.
+const OVERDRAFT: usize = 2;
+
+/// What makes a connection and a session suit each other, without being required.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Affinity {
+    /// Moving a socket to another thread costs two system calls, and waking that thread a third.
+    pub worker: usize,
+    /// A session may have to replace a connection whose functions have cached the types of other schemas.
+    pub schemas: Option<u64>,
+}
+
+impl Affinity {
+    fn clashes_with(self, other: Self) -> bool {
+        self.schemas
+            .zip(other.schemas)
+            .is_some_and(|(one, other)| one != other)
+    }
+
+    fn suits(self, other: Self) -> bool {
+        self.worker == other.worker && !self.clashes_with(other)
+    }
+}
 
 /// What a session asks for.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +46,7 @@ pub struct Wish {
     session: u64,
     /// None for a login, which needs a new connection.
     kinds: Option<[u64; 2]>,
+    affinity: Affinity,
 }
 
 impl Wish {
@@ -26,15 +54,29 @@ impl Wish {
     #[must_use]
     pub const fn transaction(session: u64, kinds: [u64; 2]) -> Self {
         Self {
-            session,
             kinds: Some(kinds),
+            ..Self::login(session)
         }
     }
 
     /// Room for a new connection, before all that wait.
     #[must_use]
     pub const fn login(session: u64) -> Self {
-        Self { session, kinds: None }
+        Self {
+            session,
+            kinds: None,
+            affinity: Affinity {
+                worker: 0,
+                schemas: None,
+            },
+        }
+    }
+
+    /// The same, preferably with a connection that suits this.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn preferring(self, affinity: Affinity) -> Self {
+        Self { affinity, ..self }
     }
 
     fn fits<C>(&self, free: &Free<C>) -> bool {
@@ -61,6 +103,7 @@ struct Free<C> {
     /// None if only its owner may have it.
     kind: Option<u64>,
     owner: Option<u64>,
+    affinity: Affinity,
     since: Duration,
 }
 
@@ -149,16 +192,8 @@ impl<C> Pool<C> {
             .iter()
             .rposition(|free| free.owner == Some(wish.session));
         let chosen = own
-            .or_else(|| {
-                self.free
-                    .iter()
-                    .rposition(|free| free.owner.is_none() && wish.fits(free))
-            })
-            .or_else(|| {
-                // While the pool can grow, every session keeps its own.
-                let may_take = !has_room || self.is_capped();
-                self.free.iter().position(|free| may_take && wish.fits(free))
-            })
+            .or_else(|| self.choose(wish, |free| wish.affinity.suits(free)))
+            .or_else(|| self.choose(wish, |free| !wish.affinity.clashes_with(free)))
             .or((!has_room).then_some(0));
         let free = chosen.and_then(|index| self.free.remove(index));
         if free.is_some() || has_room {
@@ -186,6 +221,38 @@ impl<C> Pool<C> {
         }
         self.dispatch();
         None
+    }
+
+    /// The place of the free connection that a session takes instead of opening one, among those with an acceptable affinity.
+    fn choose(&self, wish: Wish, accepts: impl Fn(Affinity) -> bool) -> Option<usize> {
+        let fits = |free: &Free<C>| wish.fits(free) && accepts(free.affinity);
+        // While the pool can grow, every session keeps its own.
+        let may_take = !self.has_room() || self.is_capped();
+        (self
+            .free
+            .iter()
+            .rposition(|free| free.owner.is_none() && fits(free)))
+        .or_else(|| self.free.iter().position(|free| may_take && fits(free)))
+    }
+
+    /// Puts a waiting session first. If it `has_waited`, it may also open a connection beyond the size, unless the server is full.
+    #[doc(hidden)]
+    pub fn hurry(&mut self, session: u64, has_waited: bool) {
+        let index = self
+            .waiting
+            .iter()
+            .position(|waiter| waiter.wish.session == session);
+        let Some(waiter) = index.and_then(|index| self.waiting.remove(index)) else {
+            return;
+        };
+        if has_waited && !self.is_capped() && self.count() < self.size.saturating_add(OVERDRAFT) {
+            self.grant_to(waiter, None);
+        } else {
+            self.waiting.push_front(Waiter {
+                since: Duration::ZERO,
+                ..waiter
+            });
+        }
     }
 
     /// The grant of a session that waits, once it has one.
@@ -223,10 +290,24 @@ impl<C> Pool<C> {
     /// Ends a grant with its connection. Returns one that is too many.
     #[must_use]
     pub fn give(&mut self, session: u64, connection: C, kind: Option<u64>, now: Duration) -> Option<C> {
+        self.give_with(session, connection, (kind, Affinity::default()), now)
+    }
+
+    /// The same for a connection that suits some sessions better than others.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn give_with(
+        &mut self,
+        session: u64,
+        connection: C,
+        (kind, affinity): (Option<u64>, Affinity),
+        now: Duration,
+    ) -> Option<C> {
         self.free.push_back(Free {
             connection,
             kind,
             owner: Some(session),
+            affinity,
             since: now,
         });
         let is_surplus = self.count() - 1 > self.limit();
@@ -296,21 +377,27 @@ impl<C> Pool<C> {
         }
     }
 
-    /// Takes out the connections that are of no use. To be called a few times a second.
-    ///
-    /// One for each of its `sessions` stays, because after a change of the password they could open no other.
+    /// Takes out the connections that are of no use, or have been free for a second. One for each of its `sessions` stays.
     #[must_use]
-    pub fn sweep(
+    pub fn sweep(&mut self, now: Duration, sessions: usize, is_usable: impl FnMut(&mut C) -> bool) -> Vec<C> {
+        self.expire(now, (sessions, LINGER), is_usable)
+    }
+
+    /// Takes out the connections that are of no use, and those beyond `least` that have been free for the `idle` time. To be called a
+    /// few times a second.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn expire(
         &mut self,
         now: Duration,
-        sessions: usize,
+        (least, idle): (usize, Duration),
         mut is_usable: impl FnMut(&mut C) -> bool,
     ) -> Vec<C> {
         let (mut closed, mut surplus) = (Vec::new(), self.count().saturating_sub(self.limit()));
-        let spare = self.count().saturating_sub(sessions);
+        let spare = self.count().saturating_sub(least);
         for mut free in std::mem::take(&mut self.free) {
-            let is_spare = closed.len() < spare && now >= free.since + LINGER;
-            let is_needed = free.owner.is_some() || (free.kind.is_some() && !is_spare);
+            let is_spare = closed.len() < spare && now.saturating_sub(free.since) >= idle;
+            let is_needed = (free.owner.is_some() || free.kind.is_some()) && !is_spare;
             if surplus == 0 && is_needed && is_usable(&mut free.connection) {
                 self.free.push_back(free);
             } else {
@@ -322,14 +409,29 @@ impl<C> Pool<C> {
         closed
     }
 
+    /// The place in the queue of the session that gets the connection which was freed last.
+    fn next_waiter(&self) -> usize {
+        let (Some(first), Some(free)) = (self.waiting.front(), self.free.back()) else {
+            return 0;
+        };
+        (self.waiting.iter().take(CANDIDATES))
+            .take_while(|waiter| first.wish.kinds.is_some() && waiter.since <= first.since + OVERTAKING)
+            .position(|waiter| waiter.wish.affinity.suits(free.affinity))
+            .unwrap_or(0)
+    }
+
+    fn grant_to(&mut self, waiter: Waiter, free: Option<Free<C>>) {
+        self.lent += 1;
+        self.granted.push((waiter.wish, free));
+        waiter.waker.wake();
+    }
+
     fn dispatch(&mut self) {
         while (!self.free.is_empty() || self.has_room())
-            && let Some(waiter) = self.waiting.pop_front()
+            && let Some(waiter) = self.waiting.remove(self.next_waiter())
         {
             let free = self.free.pop_back().map(|free| Free { owner: None, ..free });
-            self.lent += 1;
-            self.granted.push((waiter.wish, free));
-            waiter.waker.wake();
+            self.grant_to(waiter, free);
         }
         if self.is_short() {
             self.keepers.drain(..).for_each(|(_, waker)| waker.wake());

@@ -44,16 +44,66 @@ fn a_session_gets_its_own_connection_back_and_others_take_the_one_unused_longest
 }
 
 #[test]
-fn a_connection_outlasts_its_last_session_by_a_second() {
+fn idle_connections_close_down_to_the_minimum() {
+    let (mut pool, idle) = (full(3), Duration::from_mins(10));
+    for session in 0..3 {
+        _ = pool.give(session, session, Some(0), NOW + Duration::from_secs(session));
+    }
+    assert!(pool.expire(NOW + idle / 2, (0, idle), |_| true).is_empty());
+    assert_eq!(pool.expire(NOW + idle, (0, idle), |_| true), [0]);
+    assert_eq!(pool.expire(NOW + 2 * idle, (1, idle), |_| true), [1]);
+    assert_eq!(pool.expire(NOW + 2 * idle, (1, idle), |_| false), [2]);
+}
+
+#[test]
+fn a_connection_stays_with_its_worker_unless_somebody_has_waited_longer() {
+    let on = |worker| Affinity {
+        worker,
+        schemas: None,
+    };
+    let mut pool = full(1);
+    let wish = |session, worker| Wish::transaction(session, [0; 2]).preferring(on(worker));
+    for (session, worker, since) in [
+        (1, 1, NOW),
+        (2, 0, NOW + OVERTAKING),
+        (3, 0, NOW + 2 * OVERTAKING),
+    ] {
+        assert_eq!(pool.ask(wish(session, worker), since, Waker::noop()), None);
+    }
+    for (giver, taker) in [(0, 2), (2, 1), (1, 3)] {
+        _ = pool.give_with(giver, 0, (Some(0), on(0)), NOW);
+        assert_eq!(fetch(&mut pool, taker, 0), Some(Grant::Shared(0)));
+    }
+}
+
+#[test]
+fn a_session_avoids_a_connection_with_the_types_of_other_schemas() {
+    let under = |schemas| Affinity {
+        worker: 0,
+        schemas: Some(schemas),
+    };
     let mut pool = full(2);
     for session in 0..2 {
-        _ = pool.give(session, session, Some(0), NOW);
+        _ = pool.give_with(session, session, (Some(0), under(session)), NOW);
     }
-    pool.disown(1);
-    assert!(pool.sweep(NOW, 1, |_| true).is_empty());
-    assert!(pool.sweep(NOW + LINGER, 2, |_| true).is_empty());
-    assert_eq!(pool.sweep(NOW + LINGER, 1, |_| true), [1]);
-    assert_eq!(pool.sweep(NOW + LINGER, 1, |_| false), [0]);
+    let wish = Wish::transaction(7, [0; 2]).preferring(under(1));
+    assert_eq!(pool.ask(wish, NOW, Waker::noop()), Some(Grant::Shared(1)));
+}
+
+#[test]
+fn urgent_sessions_go_first_and_then_open_two_more_connections_at_most() {
+    let mut pool = full(1);
+    for session in 1..=5 {
+        assert_eq!(ask(&mut pool, session, 0, NOW), None);
+    }
+    pool.hurry(2, false);
+    _ = pool.give(0, 0, Some(0), NOW);
+    assert_eq!(fetch(&mut pool, 2, 0), Some(Grant::Shared(0)));
+    let grants = [3, 4, 5].map(|session| {
+        pool.hurry(session, true);
+        fetch(&mut pool, session, 0)
+    });
+    assert_eq!(grants, [Some(Grant::Room(None)), Some(Grant::Room(None)), None]);
 }
 
 #[test]

@@ -2,17 +2,18 @@
 
 use bytes::Buf as _;
 
+use super::cleanup::Trace;
 use super::exchange::{Event, Own, OwnEvent, Subject};
 use super::lending::{Drawn, Recall};
 use super::link::Link;
 use super::message::{Response, Status, is_fatal, sqlstate};
-use super::residue::Cleanup;
+use super::signal::Signalling;
 use super::statements::Prepared;
 use super::{Conditions, Hindrance, PIECE, Role, Session, Stage, Transaction};
 use crate::effects::{
-    BINDS_SETTINGS, CALLS, CHANGES_SESSION, DEFINES, DERIVED, DIFFERS, Effects, FOLDS, HIDDEN, HIDES,
-    ISOLATES, NEEDS_PRIMARY, PARTS, PREPARES, RECALLS, SETS, SETS_ANY, SETS_LOCALLY, UNKNOWN, UNSYNCS,
-    VOLATILE, WRITES, releases,
+    BINDS_SETTINGS, CALLS, CHANGES_SESSION, DEFINES, DERIVED, DIFFERS, DRAWS, Effects, HIDDEN, HIDES,
+    INSERTS, ISOLATES, NEEDS_PRIMARY, PARTS, PREPARES, RECALLS, SETS, SETS_ANY, SETS_LOCALLY, SIGNALS,
+    UNKNOWN, UNSYNCS, VOLATILE, WRITES, releases,
 };
 use crate::frame::{self, Message};
 use crate::sql::{Kind, Traits};
@@ -122,6 +123,16 @@ impl Session {
                 }
                 Response::Notification => role == Role::Primary,
                 _ if link.exchange.owes_proxy() => self.own_answer(link, role, message),
+                Response::Notice | Response::Row
+                    if self.signalling != Signalling::No
+                        && role == Role::Primary
+                        && message.missing() == 0 =>
+                {
+                    if !self.take_signal_result(message) {
+                        break;
+                    }
+                    false
+                }
                 _ if self.is_untracked && role == Role::Primary => true,
                 _ => {
                     self.track(link, role, message, conditions)
@@ -155,8 +166,7 @@ impl Session {
         }
         let response = Response::of(message);
         if response == Response::Error {
-            // Code can run before its statement is seen to begin, for example while that is planned.
-            link.backend.require(Cleanup::Reset);
+            link.record(Trace::Failed);
             link.lacking.clear();
             if matches!(sqlstate(message.content()), b"0A000" | b"26000") {
                 link.backend.plans.distrust();
@@ -180,7 +190,7 @@ impl Session {
                     .as_ref()
                     .map(|statement| statement.traits(conditions.catalog))
                 {
-                    Some(traits) if traits.has(BINDS_SETTINGS) => {
+                    Some(traits) if traits.has(BINDS_SETTINGS | SIGNALS) => {
                         self.run(link, role, &traits.bound(&binding.content), conditions);
                     }
                     Some(traits) => self.run(link, role, &traits, conditions),
@@ -213,6 +223,7 @@ impl Session {
             }
             Event::Unexpected => return self.lose_track(link, role),
             Event::Hidden => {}
+            Event::Schemas => self.take_schemas(message),
             Event::Supplied(name) => _ = link.backend.prepared.insert(name, Prepared::default()),
             Event::Withdrawn(name) => _ = link.backend.prepared.remove(&name),
             Event::Checked(statement, key) => {
@@ -256,24 +267,25 @@ impl Session {
     fn run(&mut self, link: &mut Link, role: Role, traits: &Traits, conditions: &Conditions<'_>) {
         let mut effects = traits.effects;
         if let Some(lending) = &mut self.lending {
-            (lending.has_prepared, lending.has_rows) = (false, false);
+            // An outdated catalog does not show which tables have a sequence.
+            let draws = effects & DRAWS == DRAWS || (traits.has(INSERTS) && !conditions.knows(traits));
+            lending.has_prepared = false;
             lending.drawn = match traits.kind {
-                _ if traits.has(WRITES) => Drawn::ByLastStatement,
+                _ if draws => Drawn::Untold,
                 // Drivers look for the sequence in the catalog, and send `COMMIT` and `DEALLOCATE` by themselves.
                 Kind::Read if traits.has(DIFFERS) && !traits.has(RECALLS) => lending.drawn,
                 kind if kind == Kind::Control || !traits.deallocated.is_empty() => lending.drawn,
                 _ => lending.drawn.min(Drawn::Earlier),
             };
+            lending.has_rows = false;
             if traits.has(RECALLS)
-                && (traits.word.as_deref() != Some(b"lastval") || lending.recall == Recall::Unusual)
+                && traits.word.as_deref() != Some(b"lastval")
                 && !traits.has(DERIVED)
                 && self.transaction.effects & WRITES == 0
             {
-                self.news.recalled = Some(lending.recall);
+                self.news.recalled = Some(Recall::Usual);
             }
-            if traits.has(WRITES) {
-                lending.recall = Recall::Usual;
-            }
+            self.signalling = traits.signal().map_or(Signalling::No, Signalling::Expected);
             effects = self.run_in_pool(link, traits, conditions);
         }
         if role == Role::Replica {
@@ -309,7 +321,7 @@ impl Session {
 
     /// Records what a statement leaves on a pooled connection. Returns its effects, with `UNKNOWN` if it needs a newer catalog.
     fn run_in_pool(&mut self, link: &mut Link, traits: &Traits, conditions: &Conditions<'_>) -> Effects {
-        let (backend, catalog, mut effects) = (&mut link.backend, conditions.catalog, traits.effects);
+        let (catalog, mut effects) = (conditions.catalog, traits.effects);
         if conditions.is_behind(traits) {
             effects |= UNKNOWN;
         } else if (self.transaction.effects | effects) & DEFINES == 0 {
@@ -328,16 +340,14 @@ impl Session {
             self.news.unknown = Some(traits.unknown);
         }
         // A function may call an extension and be dropped again before any catalog shows it.
-        if effects & UNKNOWN != 0 && (catalog.keeps_session_data() || catalog.version == 0) {
-            backend.require(Cleanup::Close);
+        if effects & UNKNOWN != 0 && catalog.keeps_session_data() {
+            link.record(Trace::RanUnjudged);
         }
         let mut left = effects | if conditions.knows(traits) { 0 } else { CALLS };
-        if traits.has(releases(SETS)) && !backend.settings.is_empty() {
+        if traits.has(releases(SETS)) && !link.backend.settings.is_empty() {
             left |= SETS;
         }
-        // The statement's own plan is not shared, but those of the functions that it calls stay on the connection.
-        backend.ran |= if traits.has(CALLS) { left } else { left & !FOLDS };
-        backend.require(Cleanup::after(left));
+        link.record(Trace::Ran(left));
         effects
     }
 
@@ -368,6 +378,7 @@ impl Session {
             (Response::Row, _) if let Some(lending) = &mut self.lending => lending.has_rows = true,
             (Response::Error, _) => {
                 self.state.failed();
+                self.signalling = Signalling::No;
                 if let Some(lending) = &mut self.lending {
                     lending.drawn = lending.drawn.min(Drawn::Earlier);
                 }
@@ -384,8 +395,7 @@ impl Session {
                 link.backend.plans.clear();
                 if tag == b"DISCARD ALL\0" {
                     self.state.discard();
-                    link.backend.require(Cleanup::Reset);
-                    link.backend.ran &= !FOLDS;
+                    link.record(Trace::ClientDiscarded);
                 }
             }
             (Response::Completed, tag) => {
@@ -393,11 +403,11 @@ impl Session {
                     self.may_have_committed();
                 }
                 if let Some(lending) = &mut self.lending {
-                    match (tag.first_chunk(), lending.has_rows) {
-                        (Some(b"COMMIT"), _) | (Some(b"INSERT"), true) => lending.recall = Recall::Unusual,
-                        (Some(b"INSERT" | b"SELECT"), _) => {}
-                        _ => lending.drawn = lending.drawn.min(Drawn::Earlier),
-                    }
+                    lending.drawn = lending.drawn.min(match (tag.first_chunk(), lending.has_rows) {
+                        (Some(b"INSERT"), true) => Drawn::Returned,
+                        (Some(b"COMMIT" | b"INSERT" | b"SELECT"), _) => Drawn::Untold,
+                        _ => Drawn::Earlier,
+                    });
                 }
             }
             (Response::Ready, _) => {
@@ -405,7 +415,8 @@ impl Session {
                 if std::mem::take(&mut link.is_untold) {
                     self.tell_differences(link);
                 }
-                self.status = status;
+                (self.status, self.signalling) = (status, Signalling::No);
+                self.news.count_answer(status);
                 self.request.take_declined();
 
                 self.state.ready(status != Status::Idle);
@@ -462,10 +473,12 @@ impl Session {
             }
             (OwnEvent::Succeeded(Own::Inspect(question)), _) => {
                 let question = Some(*question).filter(|question| question.is_whole());
-                link.backend.ran |= question.as_ref().map_or(0, |question| question.held);
+                link.record(Trace::Found(
+                    question.as_ref().map_or(0, |question| question.held),
+                ));
                 let is_complete = question.is_some() && !self.has_transaction();
                 self.state.inspected(question, self.open_transaction());
-                if is_complete && link.backend.cleanup == Cleanup::Inspection && self.state.has_set {
+                if is_complete && link.backend.traces.lacks_only_settings() && self.state.has_set {
                     link.has_exactly(self.state.assignments(&link.backend, true));
                 }
             }

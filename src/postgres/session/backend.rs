@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 
 use super::assignments::Assignments;
+use super::cleanup::Traces;
 use super::greeting::Greeting;
 use super::peer::Peer;
 use super::plans::Plans;
-use super::residue::Cleanup;
 use super::statements::Prepared;
-use crate::effects::Effects;
 use crate::sql::Name;
 
 /// The state of a connection between two sessions.
@@ -24,15 +23,11 @@ pub struct Backend {
     pub(super) plans: Plans,
     /// What it was last given. These are still its settings if it needs no cleanup.
     pub(super) settings: Assignments,
-    /// Version of the catalog when it was last given to a session; none while it is new.
-    pub(super) catalog: Option<u64>,
-    /// Effects of the statements since its last reset, and those of earlier ones that a reset does not undo.
-    pub(super) ran: Effects,
     /// The settings that its login has been shown not to have.
     pub(super) absent: Vec<u8>,
     /// It has logged in without the settings of any client, so each session applies its own.
     pub(super) is_anonymous: bool,
-    pub(super) cleanup: Cleanup,
+    pub(super) traces: Traces,
 }
 
 impl Backend {
@@ -49,10 +44,13 @@ impl Backend {
     /// True if another session than its last one may have it.
     #[must_use]
     pub const fn can_be_shared(&self) -> bool {
-        !matches!(self.cleanup, Cleanup::Close)
+        self.traces.can_be_shared()
     }
 
-    pub(super) fn require(&mut self, cleanup: Cleanup) {
-        self.cleanup = self.cleanup.max(cleanup);
+    /// The hash of the only schemas under which it can run certain functions, if it has run one.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn types(&self) -> Option<u64> {
+        self.traces.types()
     }
 }

@@ -24,6 +24,8 @@ pub(super) enum Owed {
     Check(Rc<Statement>, Option<PlanKey>),
     /// Any other message that the proxy has put between those of the client.
     Aside,
+    /// The proxy's Execute whose row lists the schemas of the search path.
+    Schemas,
     /// A Describe that fails, so that the server skips the use of an outdated statement.
     Outdated,
     /// A Sync by which the proxy ends what the primary has of a unit, so that a replica can take the rest.
@@ -111,6 +113,8 @@ pub(super) enum Event {
     Withdrawn(Name),
     /// It describes a statement that the proxy has supplied.
     Checked(Rc<Statement>, Option<PlanKey>),
+    /// It is the row for [`Owed::Schemas`].
+    Schemas,
     /// The part of a request that came before an [`Owed::Split`] has failed.
     SplitFailed,
     Parsed(Rc<Statement>),
@@ -211,7 +215,7 @@ impl Exchange {
     pub(super) fn is_being_supplied(&self) -> bool {
         matches!(
             self.owed.front(),
-            Some(Owed::Supply(_) | Owed::Check(..) | Owed::Aside | Owed::Split)
+            Some(Owed::Supply(_) | Owed::Check(..) | Owed::Aside | Owed::Schemas | Owed::Split)
         )
     }
 
@@ -329,7 +333,9 @@ impl Exchange {
         };
         let event = match (response, self.owed.front_mut()) {
             (Parsed | Closed, Some(Owed::Repair))
-            | (Parsed | Bound | Completed | Closed, Some(Owed::Aside)) => Event::Hidden,
+            | (Parsed | Bound | Completed | Closed, Some(Owed::Aside))
+            | (Completed, Some(Owed::Schemas)) => Event::Hidden,
+            (Response::Row, Some(Owed::Schemas)) => return Event::Schemas,
             (Parsed, Some(Owed::Supply(name))) => Event::Supplied(std::mem::take(name)),
             (Closed, Some(Owed::Supply(name))) => Event::Withdrawn(std::mem::take(name)),
             (_, Some(Owed::Check(statement, key))) if response.is_description() => {

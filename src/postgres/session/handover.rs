@@ -2,23 +2,20 @@
 //!
 //! Both go before the client's first request, in the extended protocol and without a Sync. So they take no round trip, and after a
 //! failure the server skips that request, even a Query. They are committed, or the client's `ROLLBACK` would bring the last session back.
+//! No rollback undoes `DISCARD SEQUENCES`, so that needs no transaction of its own unless the client's statement does.
 //!
 //! Invariant: until all of it is answered, nothing follows the first Sync or Query, and the client gets nothing.
 
 use bytes::Buf as _;
 
 use super::assignments::Assignments;
+use super::cleanup::{Cleanup, Trace};
 use super::exchange::Owed;
 use super::inspection;
 use super::link::Link;
-use super::message::{Command, Response, Target, sqlstate};
-use super::residue::Cleanup;
+use super::message::{Command, Response, Target};
 use super::{PIECE, Session, Stage};
-use crate::code_check;
-use crate::effects::{
-    CALLS, FOLDS, SETS, SETS_ANY, SETS_LOCALLY, TEMPORARY, TRANSIENT, UNKNOWN, VOLATILE, WRITES,
-};
-use crate::frame::Message;
+use crate::frame::{self, Message};
 
 /// This overrides whatever default the last session had.
 const BEGIN: &str = "begin isolation level read committed";
@@ -31,8 +28,9 @@ const RESETS: [&str; 8] = [
     "unlisten *",
     "select pg_catalog.pg_advisory_unlock_all()",
     "discard temp",
-    "discard sequences",
+    DISCARD_SEQUENCES,
 ];
+const DISCARD_SEQUENCES: &str = "discard sequences";
 
 #[derive(Default)]
 pub(super) struct Handover {
@@ -47,18 +45,18 @@ pub(super) struct Handover {
 
 impl Link {
     /// Removes what the last session has left, and applies these settings. A clean connection that has them is sent nothing.
-    pub(super) fn hand_over(&mut self, settings: &Assignments) {
-        let (backend, start) = (&mut self.backend, self.peer.output.len());
-        if backend.ran & FOLDS != 0
-            && (backend.ran & (SETS | SETS_ANY | SETS_LOCALLY) != 0 || backend.settings != *settings)
+    pub(super) fn hand_over(&mut self, mut cleanup: Cleanup, settings: &Assignments) {
+        let start = self.peer.output.len();
+        if cleanup == Cleanup::Sequences && self.begins_with_data && self.backend.settings == *settings {
+            (self.backend.plans).run(&mut self.peer.output, DISCARD_SEQUENCES, 0, &[]);
+        } else if cleanup >= Cleanup::Reset
+            || ((cleanup == Cleanup::Sequences || self.backend.settings != *settings)
+                && !self.change_settings(settings, cleanup))
         {
-            backend.require(Cleanup::Discard);
+            cleanup = cleanup.max(Cleanup::Reset);
+            self.reset(settings, cleanup);
         }
-        if backend.cleanup != Cleanup::Nothing
-            || (backend.settings != *settings && !self.change_settings(settings))
-        {
-            self.reset(settings);
-        }
+        self.record(Trace::Cleaned(cleanup));
         while let Some((name, _)) = self.backend.prepared.pop_first() {
             Target::Statement(&name).write(&mut self.peer.output, Command::Close);
         }
@@ -73,14 +71,17 @@ impl Link {
         });
     }
 
-    /// Gives a clean connection the values that differ. False if that is not enough.
-    fn change_settings(&mut self, settings: &Assignments) -> bool {
+    /// Gives a connection that needs no reset the values that differ. False if that is not enough.
+    fn change_settings(&mut self, settings: &Assignments, cleanup: Cleanup) -> bool {
         let (backend, out) = (&mut self.backend, &mut self.peer.output);
         let Some(changes) = settings.changes_from(&backend.settings) else {
             return false;
         };
         let context = backend.settings.plan_context();
         backend.plans.run(out, BEGIN, 0, &[]);
+        if cleanup == Cleanup::Sequences {
+            backend.plans.run(out, DISCARD_SEQUENCES, 0, &[]);
+        }
         for (name, digits) in changes {
             backend
                 .plans
@@ -90,21 +91,17 @@ impl Link {
         true
     }
 
-    fn reset(&mut self, settings: &Assignments) {
+    fn reset(&mut self, settings: &Assignments, cleanup: Cleanup) {
         let (backend, out) = (&mut self.backend, &mut self.peer.output);
-        let has_run_code = backend.ran & (WRITES | CALLS | VOLATILE | UNKNOWN) != 0;
-        backend.ran &= TEMPORARY | TRANSIENT | FOLDS;
-        let resets: &[&str] = if std::mem::take(&mut backend.cleanup) >= Cleanup::Discard {
+        let resets: &[&str] = if cleanup >= Cleanup::Discard {
             inspection::parse(out, &[0], b"discard all");
             inspection::execute(out, &[0], &[]);
             backend.plans.clear();
-            backend.ran &= !FOLDS;
             &[]
         } else {
             &RESETS
         };
-        let check = (self.code_check.as_ref().filter(|_| has_run_code)).map(|check| &*check.statement);
-        for text in [BEGIN].iter().chain(resets).chain(&check) {
+        for text in [BEGIN].iter().chain(resets) {
             backend.plans.run(out, text, 0, &[]);
         }
         if !settings.is_empty() {
@@ -176,6 +173,31 @@ impl Link {
 }
 
 impl Session {
+    /// True if the next request begins with a plain read or write, which does not mind following another statement in its transaction.
+    /// `VACUUM` would, and so would a `BEGIN` that chooses its isolation level.
+    pub(super) fn begins_with_data(&self) -> bool {
+        let Ok(Some(message)) = Message::first(&self.client.input, PIECE) else {
+            return false;
+        };
+        let mut content = message.content();
+        let text = match Command::of(message) {
+            Command::Query => content,
+            Command::Parse => {
+                frame::text(&mut content);
+                content
+            }
+            Command::Bind => {
+                frame::text(&mut content);
+                (self.statements.get(frame::text(&mut content))).map_or(&[][..], |statement| statement.text())
+            }
+            _ => return false,
+        };
+        let word = text.trim_ascii_start().get(..6).unwrap_or_default();
+        [b"select", b"insert", b"update", b"delete"]
+            .iter()
+            .any(|known| word.eq_ignore_ascii_case(*known))
+    }
+
     /// Gives up a primary whose handover has failed. It has skipped what the client has sent, so that goes to the next one.
     pub(super) fn leave_failed_handover(&mut self) {
         let failed = (self.primary).take_if(|link| {
@@ -189,9 +211,6 @@ impl Session {
         if handover.is_cancelled {
             self.request.set_cancelled(true);
         }
-        self.news.has_defined |= handover
-            .error
-            .is_some_and(|error| sqlstate(&error) == code_check::CHANGED);
         self.unanswered.give_up();
         if !self.is_at_replica() && !self.request.is_skipping() {
             self.client.put_back(&handover.sent);

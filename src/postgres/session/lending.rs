@@ -74,7 +74,7 @@ pub struct Demand {
     pub patience: Duration,
     /// True while the pool has seldom been short, so that it can afford to save a `lastval` for which nobody is likely to ask.
     pub is_rare: bool,
-    /// Where sessions of its role have done that by `currval`, outside a transaction.
+    /// Set if sessions of its pool have lately done that by `currval`, outside a transaction.
     pub recalls: Option<Recall>,
 }
 
@@ -85,7 +85,7 @@ pub enum Recall {
     /// After a write that has stood alone, and has told it nothing.
     #[default]
     Usual,
-    /// Also after `RETURNING` or `COMMIT`.
+    /// A session treats this like `Usual`.
     Unusual,
 }
 
@@ -94,8 +94,12 @@ pub enum Recall {
 pub(super) enum Drawn {
     #[default]
     Nothing,
+    /// By a statement before the last one.
     Earlier,
-    ByLastStatement,
+    /// By the last statement, whose `RETURNING` has probably told the client.
+    Returned,
+    /// By the last statement, so that the client may be about to ask for it.
+    Untold,
 }
 
 /// What only a session in a pool has.
@@ -104,8 +108,6 @@ pub(super) struct Lending {
     /// Its own part of the connections that it has given, for the case that it gets them back.
     parked: [Option<Box<Link>>; 2],
     pub(super) drawn: Drawn,
-    /// What a question for that value would be now.
-    pub(super) recall: Recall,
     /// The statement that runs has returned a row.
     pub(super) has_rows: bool,
     /// It has run nothing since its last Parse.
@@ -197,22 +199,33 @@ impl Session {
         let Some(demand) = demand else {
             return Offer::IfWanted;
         };
+        // No client waits for the catalog, so the pool goes on without this connection.
+        if self.state.awaits_catalog() {
+            return Offer::Bound(Bond::Unknown);
+        }
         let goes_on = self.next & (WRITES | BEGINS) != 0 && self.next & RECALLS == 0;
-        let may_recall = lending.drawn == Drawn::ByLastStatement && !goes_on;
-        let is_habit = demand.recalls >= Some(lending.recall);
+        let drawn = if goes_on {
+            lending.drawn.min(Drawn::Earlier)
+        } else {
+            lending.drawn
+        };
         if self.next & RECALLS != 0
-            || (may_recall && (is_habit || lending.recall == Recall::Usual) && demand.idle < demand.patience)
+            || (drawn == Drawn::Untold && demand.idle < demand.patience)
             || ((lending.has_prepared || !is_synced) && demand.idle < PROMPT)
-            || self.state.awaits_catalog()
         {
             return Offer::Soon;
         }
-        if may_recall && is_habit && demand.idle < FORGOTTEN {
+        // `lastval` can be carried to another connection, but `currval` cannot.
+        if drawn == Drawn::Untold && demand.recalls.is_some() && demand.idle < FORGOTTEN {
             return Offer::Bound(Bond::Sequence);
         }
-        let carries_value = std::mem::take(&mut lending.drawn) != Drawn::Nothing
-            && ((may_recall && (lending.recall == Recall::Usual || demand.is_rare))
-                || demand.recalls.is_some());
+        lending.drawn = Drawn::Nothing;
+        let carries_value = match drawn {
+            Drawn::Nothing => false,
+            Drawn::Earlier => demand.recalls.is_some(),
+            Drawn::Returned => demand.recalls.is_some() || demand.is_rare,
+            Drawn::Untold => true,
+        };
         if is_known && !carries_value {
             return Offer::Now;
         }
@@ -296,7 +309,7 @@ impl Session {
             parse,
             traits,
             self.state.told.can_lex(parse.content()),
-            conditions.catalog,
+            conditions,
         );
         if statement.name.is_empty()
             || self.statements.get(&statement.name).is_some()

@@ -1,21 +1,20 @@
 //! One connection to a server, as its current session uses it, and the proxy's own commands on it.
 
 use std::rc::Rc;
-use std::sync::Arc;
+use std::time::Duration;
 
 use super::assignments::Assignments;
 use super::backend::Backend;
+use super::cleanup::Trace;
 use super::exchange::{Exchange, Owed, Own};
 use super::handover::Handover;
 use super::inspection::{self, Settings};
 use super::message::{Command, Target};
 use super::peer::Peer;
 use super::plans::PlanKey;
-use super::residue::Cleanup;
 use super::state::SessionState;
 use super::statements::{Prepared, Statement};
-use crate::code_check::CodeCheck;
-use crate::effects::{Effects, FOLDS, LISTS, SETS};
+use crate::effects::{Effects, FOLDS, LISTS};
 use crate::frame;
 use crate::sql::Name;
 
@@ -25,8 +24,10 @@ pub(super) struct Link {
     pub(super) peer: Peer,
     pub(super) backend: Backend,
     pub(super) handover: Option<Handover>,
-    /// Of the catalog under which it was borrowed. A later one would accept code that the last session has run unseen.
-    pub(super) code_check: Option<Arc<CodeCheck>>,
+    /// It was borrowed for a plain read or write.
+    pub(super) begins_with_data: bool,
+    /// Another session has made its functions resolve their types.
+    pub(super) has_foreign_types: bool,
     /// Its server reports only changes, and the client may have been told other values than the last session.
     pub(super) is_untold: bool,
     pub(super) exchange: Exchange,
@@ -57,9 +58,14 @@ impl Link {
     pub(super) fn new(mut backend: Backend) -> Box<Self> {
         Box::new(Self {
             peer: std::mem::take(&mut backend.buffers),
+            has_foreign_types: backend.types().is_some(),
             backend,
             ..Self::default()
         })
+    }
+
+    pub(super) fn record(&mut self, trace: Trace) {
+        self.backend.traces.record(trace);
     }
 
     pub(super) fn has(&self, statement: &Statement) -> bool {
@@ -81,9 +87,14 @@ impl Link {
     }
 
     /// The key of a shared copy that would mean the same as this statement, if there can be one.
-    pub(super) fn plan_key(&self, statement: &Statement, effects: Effects, catalog: u64) -> Option<PlanKey> {
+    pub(super) fn plan_key(
+        &self,
+        statement: &Statement,
+        effects: Effects,
+        generation: u64,
+    ) -> Option<PlanKey> {
         let context = self.plan_context.filter(|_| effects & (FOLDS | LISTS) == 0)?;
-        Some(PlanKey::new(statement.identity()?, context ^ catalog))
+        Some(PlanKey::new(statement.identity()?, context ^ generation))
     }
 
     /// Runs one of the proxy's statements, which stays prepared if the connection is pooled.
@@ -106,7 +117,8 @@ impl Link {
     /// Records that it has these settings and nothing else.
     pub(super) fn has_exactly(&mut self, settings: Assignments) {
         self.plan_context = Some(settings.plan_context());
-        (self.backend.settings, self.backend.cleanup) = (settings, Cleanup::Nothing);
+        self.backend.settings = settings;
+        self.record(Trace::SettingsKnown);
     }
 
     /// Applies settings in an exchange of their own.
@@ -168,13 +180,11 @@ impl Link {
             Command::Query.write(&mut self.peer.output, &[inspection::RESET.as_bytes()]);
             self.exchange.begin_own(Own::Restore);
             self.assign(&all);
-            self.backend.ran |= SETS;
-        } else if let Some(last) = self.backend.catalog.replace(state.catalog()) {
-            // This bounds the time for which the effects of code that the catalog did not know can survive.
-            if last != state.catalog() {
-                self.backend.require(Cleanup::Discard);
-            }
-            self.hand_over(&all);
+            self.record(Trace::Reassigned);
+        } else if let Some(cleanup) =
+            (self.backend.traces).pass_on(state.generation(), self.backend.settings == all)
+        {
+            self.hand_over(cleanup, &all);
         } else {
             self.assign(&all);
         }
@@ -192,10 +202,10 @@ impl Link {
     }
 
     /// Prepares and describes a shared copy of the statement, or without a key the statement under the client's name.
-    pub(super) fn write_statement(&mut self, statement: &Statement, key: Option<PlanKey>) {
+    pub(super) fn write_statement(&mut self, statement: &Statement, key: Option<PlanKey>, now: Duration) {
         let out = &mut self.peer.output;
         if let Some(key) = key {
-            self.backend.plans.make_room(key, out);
+            self.backend.plans.make_room(key, now, out);
             statement.prepare(out, frame::text(&mut &key.name()[..]));
         } else {
             Target::Statement(&statement.name).write(out, Command::Close);
@@ -203,8 +213,8 @@ impl Link {
         }
     }
 
-    pub(super) fn prepare(&mut self, statement: &Rc<Statement>, key: Option<PlanKey>) {
-        self.write_statement(statement, key);
+    pub(super) fn prepare(&mut self, statement: &Rc<Statement>, key: Option<PlanKey>, now: Duration) {
+        self.write_statement(statement, key, now);
         self.end_own(Own::Prepare(Rc::clone(statement), key));
     }
 

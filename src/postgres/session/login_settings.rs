@@ -5,11 +5,11 @@
 
 use super::Session;
 use super::assignments::Assignments;
+use super::cleanup::Trace;
 use super::exchange::Unsynced;
 use super::greeting::{APPLICATION, Greeting};
 use super::inspection;
 use super::link::Link;
-use super::residue::Cleanup;
 use crate::sql::{ALL, Name};
 use crate::startup::Startup;
 
@@ -93,7 +93,7 @@ impl LoginSettings {
         }
         let lacking = std::mem::take(&mut link.lacking);
         let settings = self.assignments(|name| lacking.contains(name));
-        link.backend.require(Cleanup::Reset);
+        link.record(Trace::Restored);
         link.is_untold = true;
         if link.exchange.unsynced() < Unsynced::Begin {
             return link.assign(&settings);

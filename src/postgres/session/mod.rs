@@ -10,6 +10,7 @@
 mod answers;
 mod assignments;
 mod backend;
+mod cleanup;
 mod client;
 mod exchange;
 mod greeting;
@@ -26,13 +27,18 @@ mod refusal;
 mod repeat;
 mod requests;
 mod residue;
+mod signal;
 #[cfg(test)]
 mod simulation;
 mod state;
 mod statements;
 mod supply;
+mod types;
+
+use std::time::Duration;
 
 pub use self::backend::Backend;
+use self::cleanup::Trace;
 use self::client::{Request, Stage};
 use self::exchange::{Own, Unsynced};
 pub use self::greeting::Greeting;
@@ -41,17 +47,15 @@ pub use self::lending::{Bond, Demand, Offer, Recall};
 use self::link::Link;
 use self::message::{Response, Status, sqlstate};
 pub use self::peer::Peer;
-use self::residue::Cleanup;
 
 use self::repeat::Unanswered;
+use self::signal::Signalling;
 use self::state::SessionState;
 use self::statements::Statements;
-use crate::effects::{
-    BEGINS, CALLS, DERIVED, DIFFERS, Effects, LISTENS, NEEDS_PRIMARY, RECALLS, UNKNOWN, WRITES,
-};
+use crate::effects::{BEGINS, DERIVED, DIFFERS, Effects, LISTENS, NEEDS_PRIMARY, RECALLS, UNKNOWN, WRITES};
 
 use crate::sql::{Kind, Tail, Traits};
-use crate::{Catalog, Obstacle, Report};
+use crate::{Catalog, Obstacle, Report, Signal};
 
 /// Size of a full buffer, of the longest message that is passed on in one piece, and of what is kept back of a replica's answer.
 const PIECE: usize = 64 * 1024;
@@ -113,6 +117,9 @@ pub struct Conditions<'a> {
     pub looked_up: Option<&'a [u64]>,
     /// True if the names are newer than the session's last [`News::is_ahead`], although a migration may go on outdating them.
     pub has_caught_up: bool,
+    /// The time, counted from any moment that is the same for all sessions of a pool.
+    #[doc(hidden)]
+    pub now: Duration,
 }
 
 impl<'a> Conditions<'a> {
@@ -128,6 +135,7 @@ impl<'a> Conditions<'a> {
             is_brief: false,
             looked_up: None,
             has_caught_up: false,
+            now: Duration::ZERO,
         }
     }
 
@@ -145,13 +153,13 @@ impl<'a> Conditions<'a> {
 
     /// True if it may run code that only the next catalog has.
     fn is_behind(&self, traits: &Traits) -> bool {
-        match self.is_catalog_current || self.is_catalog_kept {
-            true => self.has_new_name(traits),
+        match self.looked_up {
             // Without any catalog, each name may be a view, or have a trigger.
-            false => {
-                traits.has(UNKNOWN)
-                    || (self.catalog.version == 0 && matches!(traits.kind, Kind::Read | Kind::Write))
+            _ if self.catalog.version == 0 && !self.is_catalog_current => {
+                traits.has(UNKNOWN) || matches!(traits.kind, Kind::Read | Kind::Write)
             }
+            Some(_) => self.has_new_name(traits),
+            None => traits.has(UNKNOWN) && !self.is_catalog_current && !self.is_catalog_kept,
         }
     }
 }
@@ -179,6 +187,21 @@ pub struct News {
     pub recalled: Option<Recall>,
     /// What has kept one of the reads on the primary, if an operator can remove that.
     pub hindrance: Option<Hindrance>,
+    /// The client has sent this signal, which may be for another session of the pool.
+    #[doc(hidden)]
+    pub signal: Option<Signal>,
+    /// The number of requests that servers have answered, and of those that have ended a transaction.
+    #[doc(hidden)]
+    pub answers: (u32, u32),
+}
+
+impl News {
+    fn count_answer(&mut self, status: Status) {
+        self.answers = (
+            self.answers.0 + 1,
+            self.answers.1 + u32::from(status == Status::Idle),
+        );
+    }
 }
 
 /// A needless cause for a read on the primary.
@@ -221,6 +244,7 @@ pub struct Session {
     /// Effects of the statement that waits, while transactions are held.
     next: Effects,
     unanswered: Unanswered,
+    signalling: Signalling,
     prepares_to_move: bool,
     /// Its primary has not been given the `lastval` of the one before.
     lacks_last_value: bool,
@@ -253,6 +277,7 @@ impl Session {
             tail: None,
             next: 0,
             unanswered: Unanswered::default(),
+            signalling: Signalling::No,
             prepares_to_move: false,
             lacks_last_value: false,
             starts_asynchronous: false,
@@ -375,7 +400,8 @@ impl Session {
         if self.request.has_ended()
             || (step == Step::Wait
                 && self.client.is_closed
-                && (self.client.is_starved || self.is_at_replica()))
+                && (self.is_at_replica()
+                    || (self.client.is_starved && !self.inspects_before_end(conditions))))
         {
             if self.lending.is_some() {
                 self.request.end_session();
@@ -505,23 +531,17 @@ impl Session {
     }
 
     fn move_to(&mut self, role: Role, backend: Backend) {
-        let (is_new, is_pooled) = (backend.catalog.is_none(), self.lending.is_some());
+        let (is_new, is_pooled) = (backend.traces.is_new(), self.lending.is_some());
         let mut link = Link::new(backend);
         (link.is_later, link.is_pooled) = (true, is_pooled);
-        link.code_check.clone_from(&self.state.code_check);
-        // A replica that lags has older code than the catalog, so even its first session needs the check of a handover.
-        if is_pooled && role == Role::Replica && is_new && link.code_check.is_some() {
-            (link.backend.catalog, link.backend.ran) = (Some(self.state.catalog()), CALLS);
-            link.backend.require(Cleanup::Reset);
-        }
         if role == Role::Primary {
-            link.is_untold = is_pooled;
+            (link.is_untold, link.begins_with_data) = (is_pooled, self.begins_with_data());
             self.statements.forget_unkept();
             link.restore(&self.state, is_pooled);
             if self.listens() {
                 inspection::listen(&self.state.channels, &mut link.peer.output);
                 link.exchange.begin_own(Own::Restore);
-                link.backend.require(Cleanup::Reset);
+                link.record(Trace::Restored);
             }
             self.state.moved(is_new);
             (self.lacks_last_value, self.is_primary_spared) = (self.state.last_value.is_some(), false);
@@ -563,11 +583,19 @@ impl Session {
             .then_some(Role::Primary)
             .or(self.is_at_replica().then_some(Role::Replica))?;
         let link = self.link(role).as_mut()?;
-        link.backend.require(Cleanup::Close);
+        link.record(Trace::CancelSent);
         if let Some(handover) = &mut link.handover {
             handover.is_cancelled = true;
         }
         Some((role, link.backend.greeting.key().to_vec()))
+    }
+
+    /// Takes note that the server has acted on the last [cancel](Self::cancel), so that this can hit no later statement.
+    #[doc(hidden)]
+    pub fn cancel_arrived(&mut self, role: Role) {
+        if let Some(link) = self.link(role) {
+            link.record(Trace::CancelArrived);
+        }
     }
 
     /// Gives up the connection to the primary. True if the session can go on with another.

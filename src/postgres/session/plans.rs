@@ -2,8 +2,12 @@
 //!
 //! Clients name their statements as they like, often with a counter. The copies here are named after what they mean instead: their
 //! text, the types of their parameters and columns, and the settings under which they were parsed.
+//!
+//! The server does not parse a statement again when a new table hides the one that it uses. So a copy serves only under the catalog
+//! with which it was made, and only for statements that clients had prepared by then, which also covers DDL that no catalog shows yet.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use xxhash_rust::xxh3::xxh3_128;
@@ -40,9 +44,15 @@ impl PlanKey {
 }
 
 #[derive(Default)]
+struct Plan {
+    prepared: Duration,
+    /// The count of uses at its last one. Without that, it may or may not exist on the server, and has to be prepared again.
+    used: Option<u64>,
+}
+
+#[derive(Default)]
 pub(super) struct Plans {
-    /// When each was last used. One without a time may or may not exist on the server, and has to be prepared again.
-    all: BTreeMap<PlanKey, Option<u64>>,
+    all: BTreeMap<PlanKey, Plan>,
     uses: u64,
 }
 
@@ -51,33 +61,40 @@ impl Plans {
         self.all.is_empty()
     }
 
-    /// True if the server has this statement, which then counts as used.
-    pub(super) fn touch(&mut self, key: PlanKey) -> bool {
+    /// True if the server has prepared this statement no earlier than that. It then counts as used.
+    pub(super) fn touch(&mut self, key: PlanKey, earliest: Duration) -> bool {
         self.uses += 1;
-        let used = self.all.get_mut(&key).and_then(Option::as_mut);
+        let plan = self.all.get_mut(&key).filter(|plan| plan.prepared >= earliest);
+        let used = plan.and_then(|plan| plan.used.as_mut());
         used.map(|used| *used = self.uses).is_some()
     }
 
     /// Makes room for a statement with exactly two Close messages, for the least recently used one and for any earlier copy.
-    pub(super) fn make_room(&mut self, key: PlanKey, out: &mut BytesMut) {
+    pub(super) fn make_room(&mut self, key: PlanKey, now: Duration, out: &mut BytesMut) {
         let oldest = match self.all.len() < MAX_PLANS || self.all.contains_key(&key) {
             true => None,
-            false => self.all.iter().min_by_key(|(_, used)| **used),
+            false => self.all.iter().min_by_key(|(_, plan)| plan.used),
         };
         let closed = oldest.map_or(key, |(oldest, _)| *oldest);
         closed.close(out);
         key.close(out);
         self.all.remove(&closed);
-        self.all.insert(key, None);
+        self.all.insert(
+            key,
+            Plan {
+                prepared: now,
+                used: None,
+            },
+        );
     }
 
     pub(super) fn confirm(&mut self, key: PlanKey) {
-        self.all.insert(key, Some(self.uses));
+        self.all.entry(key).or_default().used = Some(self.uses);
     }
 
     /// Has every statement prepared again before its next use, because the server may have skipped or refused some.
     pub(super) fn distrust(&mut self) {
-        self.all.values_mut().for_each(|used| *used = None);
+        self.all.values_mut().for_each(|plan| plan.used = None);
     }
 
     /// Records that the server has dropped all its statements.
@@ -94,8 +111,8 @@ impl Plans {
     /// Runs one of the proxy's own statements. If that fails, the caller must [distrust](Self::distrust) the statements.
     pub(super) fn run(&mut self, out: &mut BytesMut, text: &str, context: u64, parameters: &[&[u8]]) {
         let key = PlanKey::new(xxh3_128(text.as_bytes()), context);
-        if !self.touch(key) {
-            self.make_room(key, out);
+        if !self.touch(key, Duration::ZERO) {
+            self.make_room(key, Duration::ZERO, out);
             inspection::parse(out, &key.name(), text.as_bytes());
             self.confirm(key);
         }

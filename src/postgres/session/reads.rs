@@ -3,6 +3,8 @@
 //! A transaction always lives on the primary. Under READ COMMITTED each statement takes a new snapshot anyway, so its reads can
 //! go to a replica one by one until it does anything else than read or set.
 
+use std::time::Duration;
+
 use bytes::Buf as _;
 
 use super::exchange::Unsynced;
@@ -10,7 +12,7 @@ use super::message::{Command, Response, Status, Target, sqlstate};
 use super::state::Readiness;
 use super::statements;
 use super::{Conditions, PIECE, Role, Session, Stage, Step};
-use crate::effects::{Effects, TIMED, WANTS_REPLICA};
+use crate::effects::{Effects, TIMED, TYPED, WANTS_REPLICA};
 use crate::frame::{self, Message};
 use crate::sql::{Kind, Name, Traits};
 use crate::{Obstacle, Report};
@@ -22,8 +24,8 @@ pub(super) struct Read {
     /// Its prepared statement, if that has a name.
     name: Name,
     effects: Effects,
-    /// Version of the catalog by which it was judged.
-    catalog: u64,
+    /// The generation of the catalog by which it was judged, and the time of that.
+    judged: (u64, Duration),
 }
 
 impl Session {
@@ -40,7 +42,10 @@ impl Session {
         let (is_open, found) = (self.status != Status::Idle, self.state.found());
         Some(
             match self.state.readiness(traits.effects, self.open_transaction()) {
-                _ if traits.needs_primary() => Obstacle::Statement,
+                // Only the primary's connections are told apart by the types that their functions have cached.
+                _ if traits.needs_primary() || (traits.has(TYPED) && self.lending.is_some()) => {
+                    Obstacle::Statement
+                }
                 _ if is_open
                     && (self.status == Status::Failed
                         || self.transaction.needs_primary
@@ -65,7 +70,7 @@ impl Session {
     /// Sync or a Flush.
     pub(super) fn plan(&mut self, input: &[u8], conditions: &Conditions<'_>) -> Stage {
         let mut read = Read {
-            catalog: conditions.catalog.version,
+            judged: (conditions.catalog.generation, conditions.now),
             ..Read::default()
         };
         let (mut portal, mut has_parsed, mut has_executed, mut is_flushed) = (None, false, false, false);
@@ -227,9 +232,13 @@ impl Session {
             for (name, _) in closed {
                 replica.close(&name);
             }
-            replica.alias = replica.plan_key(statement, read.effects, read.catalog);
-            if !replica.alias.is_some_and(|key| replica.backend.plans.touch(key)) {
-                replica.prepare(statement, replica.alias);
+            let (generation, now) = read.judged;
+            replica.alias = replica.plan_key(statement, read.effects, generation);
+            if !replica
+                .alias
+                .is_some_and(|key| replica.backend.plans.touch(key, statement.parsed))
+            {
+                replica.prepare(statement, replica.alias, now);
             }
         }
         self.request.enter(Stage::Preparing(read.length));
@@ -285,6 +294,7 @@ impl Session {
                 if *has_failed {
                     self.fail_transaction();
                 }
+                self.news.count_answer(self.status);
                 self.end_unit();
                 false
             }

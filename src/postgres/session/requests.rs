@@ -4,18 +4,19 @@ use std::rc::Rc;
 
 use bytes::Buf as _;
 
+use super::cleanup::Trace;
 use super::exchange::{Binding, Owed, Own, Subject, Unsynced};
 use super::inspection;
 use super::lending::Drawn;
 use super::link::Link;
 use super::message::{Command, Response, Status, Target, begins_with_text, write_renamed};
-use super::residue::Cleanup;
 use super::statements::{self, Statement};
 use super::supply::Supplied;
 use super::{Conditions, PIECE, Role, Session, Stage, Step};
 use crate::Report;
 use crate::effects::{
-    BEGINS, BINDS_SETTINGS, DEFINES, Effects, HIDES, ISOLATES, NEEDS_PRIMARY, PARTS, RECALLS, WRITES,
+    BEGINS, BINDS_SETTINGS, CALLS, DEFINES, DRAWS, Effects, HIDES, ISOLATES, NEEDS_PRIMARY, PARTS, RECALLS,
+    SIGNALS, WRITES,
 };
 use crate::frame::{self, Message};
 use crate::sql::{Kind, Tail, Traits};
@@ -139,17 +140,27 @@ impl Session {
         }
     }
 
-    /// True if a pooled connection would be closed with its session on mere suspicion, such as that of a lock which was released.
-    fn should_inspect_before_end(&self) -> bool {
-        let residue = &self.state.residue;
-        self.primary
+    /// Inspects a pooled connection that would be closed with its session on mere suspicion, such as that of a lock which was released.
+    /// True until that is done.
+    pub(super) fn inspects_before_end(&mut self, conditions: &Conditions<'_>) -> bool {
+        let Some(primary) = self
+            .primary
             .as_ref()
-            .is_some_and(|primary| primary.is_pooled && primary.exchange.is_quiet())
-            && !self.is_untracked
+            .filter(|primary| primary.is_pooled && primary.exchange.is_quiet())
+        else {
+            return false;
+        };
+        let (residue, is_under_way) = (&self.state.residue, primary.exchange.owes_proxy());
+        let is_useful = !self.is_untracked
             && !self.has_transaction()
+            && !self.client.is_inside_message()
             && !residue.has_only_settings()
             && residue.lasting_bond().is_none()
-            && !residue.has_failed_inspection()
+            && !residue.has_failed_inspection();
+        if is_useful && !is_under_way {
+            self.inspect(residue.unknown(), false, conditions);
+        }
+        is_useful
     }
 
     /// Handles the first message. Returns the number of bytes that are done with.
@@ -178,8 +189,7 @@ impl Session {
         self.client.is_starved = message.is_none();
         let message = message.ok_or(Step::Wait)?;
         if Command::of(message) == Command::Terminate {
-            if self.should_inspect_before_end() {
-                self.inspect(self.state.residue.unknown(), false, conditions);
+            if self.inspects_before_end(conditions) {
                 return Err(Step::Wait);
             }
             // What it has sent before is still answered.
@@ -219,12 +229,12 @@ impl Session {
             } else {
                 self.supply(&mut primary, message, conditions)
             };
-            if supplied == Supplied::No && self.can_change_connection() && !primary.exchange.is_working() {
-                self.request.enter(Stage::ForPrimary);
-                return Err(Step::Primary);
-            }
-            if supplied == Supplied::No {
-                self.end(&Report::NOT_RESET);
+            if let Supplied::No(report) = &supplied {
+                if self.can_change_connection() && !primary.exchange.is_working() {
+                    self.request.enter(Stage::ForPrimary);
+                    return Err(Step::Primary);
+                }
+                self.end(report);
             }
             if supplied != Supplied::Yes {
                 self.primary = Some(primary);
@@ -241,7 +251,7 @@ impl Session {
         if message.missing() > 0 && enough == MAX_TEXT {
             self.tail = Some(Tail::after(message.bytes()));
             if conditions.catalog.keeps_session_data() {
-                primary.backend.require(Cleanup::Close);
+                primary.record(Trace::RanUnjudged);
             }
         }
         (self.primary, self.is_primary_spared) = (Some(primary), false);
@@ -313,7 +323,7 @@ impl Session {
                     && let Some(value) = self.state.last_value
                 {
                     inspection::restore_last_value(value, &mut primary.peer.output);
-                    primary.backend.require(Cleanup::Reset);
+                    primary.record(Trace::Restored);
                     primary.exchange.begin_own(Own::Other);
                 }
                 if primary.exchange.owes_proxy() {
@@ -468,14 +478,14 @@ impl Session {
         };
         Some(match Command::of(message) {
             Command::Query => Owed::Query(Some(self.lex(message, conditions))),
-            Command::FunctionCall => Owed::Query(Some(Traits::write(0))),
+            Command::FunctionCall => Owed::Query(Some(Traits::write(CALLS))),
             Command::Parse => {
                 let is_understood = self.state.told.can_lex(text_of(message));
                 Owed::Parse(Statement::new(
                     message,
                     self.lex(message, conditions),
                     is_understood,
-                    conditions.catalog,
+                    conditions,
                 ))
             }
             Command::Bind => {
@@ -485,7 +495,7 @@ impl Session {
                     .upcoming(Some(link), &statement)
                     .or_else(|| self.statements.get(&statement));
                 let is_needed =
-                    known.is_some_and(|known| known.traits(conditions.catalog).has(BINDS_SETTINGS));
+                    known.is_some_and(|known| known.traits(conditions.catalog).has(BINDS_SETTINGS | SIGNALS));
                 Owed::Bind(Binding {
                     statement,
                     has_unnamed_portal,
@@ -524,7 +534,7 @@ impl Session {
             traits.effects |= if message.missing() > 0 && traits.statements > 1 {
                 conditions.catalog.unreadable() | DEFINES
             } else {
-                PARTS | WRITES
+                PARTS | WRITES | DRAWS
             };
         }
         traits

@@ -5,8 +5,8 @@
 
 use super::Bond;
 use crate::effects::{
-    CALLS, CURSORS, Effects, HIDES, LISTENS, LOCKS, PARTS, PREPARES, RECALLS, SETS, SETS_ANY, TEMPORARY,
-    UNKNOWN, UNSYNCS, VOLATILE, WRITES, released,
+    CURSORS, Effects, HIDES, LISTENS, LOCKS, PARTS, PREPARES, SETS, SETS_ANY, TEMPORARY, UNKNOWN, UNSYNCS,
+    VOLATILE, released,
 };
 
 const HELD: [(Effects, Bond, &str); 5] = [
@@ -16,40 +16,6 @@ const HELD: [(Effects, Bond, &str); 5] = [
     (PREPARES, Bond::Prepared, "a statement from PREPARE"),
     (LISTENS, Bond::Listen, "a LISTEN"),
 ];
-
-/// What a connection needs before another session may use it. Statements can only raise it.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Cleanup {
-    /// It has only run reads that call no user-defined code.
-    #[default]
-    Nothing,
-    /// Only named settings have changed. An inspection makes it clean again, and otherwise it needs a reset.
-    Inspection,
-    /// A reset that keeps prepared statements and their plans.
-    Reset,
-    /// `DISCARD ALL`, because its plans may be wrong for the next session.
-    Discard,
-    /// It may have something that no reset removes, or a cancel on its way.
-    Close,
-}
-
-impl Cleanup {
-    /// What a statement with these effects makes necessary.
-    pub(super) const fn after(effects: Effects) -> Self {
-        if effects & HIDES != 0 {
-            Self::Close
-        } else if released(effects) & PREPARES != 0 && effects & (CALLS | VOLATILE) != 0 {
-            // No command tag shows which statements a function has deallocated.
-            Self::Discard
-        } else if effects & (PARTS & !SETS | WRITES | CALLS | VOLATILE | RECALLS | UNKNOWN) != 0 {
-            Self::Reset
-        } else if effects & SETS != 0 {
-            Self::Inspection
-        } else {
-            Self::Nothing
-        }
-    }
-}
 
 /// What one session has on its connection to the primary, and would miss on any other.
 #[derive(Default)]

@@ -4,7 +4,6 @@
 //! otherwise as far as a small budget goes. A crash ends a session of which something is not known.
 
 use std::rc::Rc;
-use std::sync::Arc;
 
 use super::assignments::Assignments;
 use super::backend::Backend;
@@ -12,8 +11,8 @@ use super::greeting::{FORMATS, Greeting};
 use super::inspection::{Findings, Question, ROLES, Settings};
 use super::login_settings::LoginSettings;
 use super::residue::Residue;
+use super::types::Schemas;
 use crate::Catalog;
-use crate::code_check::CodeCheck;
 use crate::effects::{
     Effects, HIDES, LISTENS, LOCKS, PARTS, READS_ANY, READS_SETTINGS, SETS, SETS_ANY, SETS_LOCALLY,
     TEMPORARY, UNSYNCS, VOLATILE, WRITES, released,
@@ -79,7 +78,8 @@ pub(super) struct SessionState {
     catalog: u64,
     is_catalog_current: bool,
     logins: u64,
-    pub(super) code_check: Option<Arc<CodeCheck>>,
+    generation: u64,
+    pub(super) schemas: Schemas,
 }
 
 impl SessionState {
@@ -153,8 +153,10 @@ impl SessionState {
             self.residue.catch_up();
         }
         self.is_catalog_current = is_current;
+        if std::mem::replace(&mut self.generation, catalog.generation) != catalog.generation {
+            self.schemas = Schemas::Unknown;
+        }
         if std::mem::replace(&mut self.catalog, catalog.version) != catalog.version {
-            self.code_check.clone_from(&catalog.check);
             self.login.note_midway(&catalog.resets);
             let logins = std::mem::replace(&mut self.logins, catalog.logins());
             self.has_old_defaults |= logins != 0 && logins != self.logins;
@@ -344,9 +346,9 @@ impl SessionState {
         all
     }
 
-    /// Version of the catalog that was last seen.
-    pub(super) const fn catalog(&self) -> u64 {
-        self.catalog
+    /// The generation of the catalog that was last seen.
+    pub(super) const fn generation(&self) -> u64 {
+        self.generation
     }
 
     /// True if an inspection would lack the names of the settings that its last code has set.

@@ -4,13 +4,14 @@ use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use aws_lc_rs::digest;
 use bytes::BytesMut;
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-use super::PIECE;
 use super::message::{Command, Response, Target};
+use super::{Conditions, PIECE};
 use crate::Catalog;
 use crate::frame::{self, Message};
 use crate::sql::{Name, Traits};
@@ -22,6 +23,8 @@ pub(super) struct Statement {
     pub(super) name: Name,
     /// The Parse; none if it is too long.
     pub(super) parse: Option<Arc<[u8]>>,
+    /// When the client has sent that.
+    pub(super) parsed: Duration,
     /// The types that the first server has found for its parameters, which no change of a table alters.
     types: OnceCell<Name>,
     /// With the version of the catalog.
@@ -39,7 +42,7 @@ impl Statement {
         parse: Message<'_>,
         traits: Traits,
         is_understood: bool,
-        catalog: &Catalog,
+        conditions: &Conditions<'_>,
     ) -> Rc<Self> {
         let name = name(&mut parse.content());
         // An idle session keeps its unnamed statement.
@@ -47,7 +50,8 @@ impl Statement {
         Rc::new(Self {
             name,
             parse: is_kept.then(|| parse.bytes().into()),
-            traits: RefCell::new((traits, catalog.version)),
+            parsed: conditions.now,
+            traits: RefCell::new((traits, conditions.catalog.version)),
             shape: Default::default(),
             has_changed: Cell::new(false),
             types: OnceCell::new(),
@@ -122,6 +126,11 @@ impl Statement {
             ],
         );
         Target::Statement(name).write(out, Command::Describe);
+    }
+
+    /// Its SQL, unless that was too long to be kept.
+    pub(super) fn text(&self) -> &[u8] {
+        self.parse.as_deref().map_or(&[], |parse| text_and_types(parse).0)
     }
 
     /// True if the client knows any of its types.

@@ -6,6 +6,7 @@
 //! Invariant: a statement that was prepared anew is used only after the server has shown that it has the columns which the client knows.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use super::exchange::{Owed, Unsynced};
 use super::inspection;
@@ -14,6 +15,7 @@ use super::message::{Command, Status, Target};
 use super::plans::PlanKey;
 use super::statements::{self, Statement};
 use super::{Conditions, Session, Stage};
+use crate::Report;
 use crate::effects::{
     BINDS_SETTINGS, LISTS, PREPARES, REPARSES, RESETS_MIDWAY, SETS_ANY, TEMPORARY, TRANSIENT, releases,
 };
@@ -26,12 +28,12 @@ pub(super) enum Supplied {
     Yes,
     /// After the server's next responses.
     Soon,
-    /// Not on this connection.
-    No,
+    /// Not on this connection. A session that cannot take another ends with this error.
+    No(Report),
 }
 
 /// What a message needs, and the server lacks.
-enum Lack {
+pub(super) enum Lack {
     LoginSettings,
     /// The responses to everything that was sent before.
     Responses,
@@ -41,8 +43,12 @@ enum Lack {
     All,
     /// A list of statements without the shared ones.
     CleanList,
+    /// The schemas of the session's search path, as the server sees them.
+    Schemas,
+    /// The knowledge of what the session would have to take to another connection.
+    Inspection,
     /// A connection that has just logged in.
-    Login,
+    Login(Report),
 }
 
 impl Session {
@@ -75,7 +81,15 @@ impl Session {
         // After a failure the server would skip a Query, and no Sync follows that.
         let finish = if is_synced { Link::split } else { Link::flush };
         match lack {
-            Lack::Login => return Supplied::No,
+            Lack::Login(report) => return Supplied::No(report),
+            Lack::Schemas => {
+                link.ask_for_schemas();
+                finish(link);
+            }
+            Lack::Inspection => {
+                let parts = self.state.residue.unknown();
+                self.state.question(parts, false, conditions.catalog).send(link);
+            }
             Lack::Responses => {}
             Lack::LoginSettings => self.state.login.apply_again(link),
             Lack::Statement(statement, _) if outdated.as_ref() == Some(&statement.name) => {
@@ -83,7 +97,7 @@ impl Session {
                 return Supplied::Yes;
             }
             Lack::Statement(statement, key) => {
-                link.write_statement(&statement, key);
+                link.write_statement(&statement, key, conditions.now);
                 // One response for each Close, and one for the Parse.
                 match key {
                     Some(_) => link.exchange.expect_aside(3),
@@ -153,9 +167,13 @@ impl Session {
         if let Some(statement) = own.filter(|statement| !link.has(statement)) {
             let traits = statement.traits(conditions.catalog);
             link.alias = link
-                .plan_key(statement, traits.effects, conditions.catalog.version)
+                .plan_key(statement, traits.effects, conditions.catalog.generation)
                 .filter(|_| conditions.knows(&traits));
-            if link.may_drop_statements || !link.alias.is_some_and(|key| link.backend.plans.touch(key)) {
+            if link.may_drop_statements
+                || !link
+                    .alias
+                    .is_some_and(|key| link.backend.plans.touch(key, statement.parsed))
+            {
                 return Err(Lack::Statement(Rc::clone(statement), link.alias));
             }
         }
@@ -193,13 +211,14 @@ impl Session {
             return Ok(());
         }
         // The server refuses another size once its process has used a temporary table, whichever session that belonged to.
-        if link.backend.ran & (TEMPORARY | TRANSIENT) != 0
+        if link.backend.traces.has_used_temporary_table()
             && traits.settings.iter().any(|name| **name == *b"temp_buffers")
             && link.exchange.unsynced() < Unsynced::Begin
             && self.can_change_connection()
         {
-            return Err(Lack::Login);
+            return Err(Lack::Login(Report::NOT_RESET));
         }
+        self.check_types(link, traits)?;
         if !traits.resets().is_empty() {
             self.check_resets(link, traits)?;
         }
@@ -217,7 +236,7 @@ impl Session {
         let taken = self.state.login.taken_by(traits.resets());
         if link.backend.is_anonymous && !taken.is_empty() && self.lending.is_some() {
             if traits.has(RESETS_MIDWAY) && self.state.login.note_midway(traits.resets()) {
-                return Err(Lack::Login);
+                return Err(Lack::Login(Report::NOT_RESET));
             }
             // The next error has to be one that undoes this reset.
             if link.exchange.has_unit_under_way() {
@@ -247,7 +266,7 @@ impl Session {
             if self.has_transaction() {
                 inspection::run(&mut link.peer.output, "savepoint bellwether", &[]);
             }
-            link.prepare(statement, None);
+            link.prepare(statement, None, Duration::ZERO);
             if self.has_transaction() {
                 inspection::run(&mut link.peer.output, "rollback to bellwether", &[]);
                 inspection::run(&mut link.peer.output, "release bellwether", &[]);

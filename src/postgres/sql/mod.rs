@@ -6,6 +6,7 @@ mod code;
 mod remembered;
 mod set_config;
 mod settings;
+mod signal;
 mod tail;
 #[cfg(test)]
 mod tests;
@@ -15,14 +16,16 @@ use squawk_lexer::TokenKind;
 
 use self::settings::Changes;
 pub(crate) use self::settings::{ALL, affects_plans};
+pub use self::signal::Signal;
 pub(crate) use self::tail::Tail;
 pub(crate) use self::token::{Name, names};
 use self::token::{Token, tokens};
 use crate::Catalog;
 use crate::effects::{
-    BEGINS, CALLS, CURSORS, DEFINES, DIFFERS, Effects, FOLDS, HIDDEN, HIDES, ISOLATES, LISTENS, LISTS, LOCKS,
-    NEEDS_PRIMARY, NEVER_ON_REPLICA, PARTS, PREPARES, RECALLS, RESETS_MIDWAY, SETS, SETS_ANY, TEMPORARY,
-    TIMED, TRANSIENT, UNKNOWN, UNREADABLE, UNSYNCS, WANTS_PRIMARY, WANTS_REPLICA, WRITES, releases,
+    BEGINS, CALLS, CURSORS, DEFINES, DIFFERS, DRAWS, Effects, FOLDS, HIDDEN, HIDES, INSERTS, ISOLATES,
+    LISTENS, LISTS, LOCKS, NEEDS_PRIMARY, NEVER_ON_REPLICA, PARTS, PREPARES, RECALLS, REPATHS, RESETS_MIDWAY,
+    SERIAL, SETS, SETS_ANY, TEMPORARY, TIMED, TRANSIENT, UNKNOWN, UNREADABLE, UNSYNCS, WANTS_PRIMARY,
+    WANTS_REPLICA, WRITES, releases,
 };
 
 /// Why a read goes to the primary.
@@ -168,7 +171,10 @@ impl Traits {
             self.effects |= RESETS_MIDWAY;
         }
         let (kind, effects) = match &*first {
-            b"select" | b"with" | b"values" | b"table" => (Kind::Read, 0),
+            b"select" => (Kind::Read, self.signal_in(rest)),
+            b"with" | b"values" | b"table" => (Kind::Read, 0),
+            b"insert" | b"merge" => (Kind::Write, INSERTS),
+            b"copy" if has(&["stdin"]) => (Kind::Write, DRAWS),
             b"begin" | b"start" if has(&["repeatable", "serializable"]) => (Kind::Neutral, BEGINS | ISOLATES),
             b"begin" | b"start" => (Kind::Neutral, BEGINS),
             b"savepoint" | b"release" | b"show" => (Kind::Neutral, 0),
@@ -177,13 +183,13 @@ impl Traits {
             // It leaves the role as it is.
             b"reset" if has(&["all"]) => {
                 self.add_reset(ALL);
-                (Kind::Control, releases(SETS))
+                (Kind::Control, releases(SETS) | REPATHS)
             }
             b"set" | b"reset" => (Kind::Neutral, self.set(rest, &*first == b"reset")),
             b"discard" if has(&["all"]) => {
                 self.add_reset(ALL);
                 self.add_reset(b"role");
-                (Kind::Control, releases(TEMPORARY | PREPARES))
+                (Kind::Control, releases(TEMPORARY | PREPARES) | REPATHS)
             }
             b"discard" => (Kind::Control, releases(TEMPORARY)),
             b"listen" => (Kind::Control, LISTENS),
@@ -212,17 +218,19 @@ impl Traits {
                 (Kind::Write, TEMPORARY)
             }
             b"create" if makes(&["index", "statistics"]) && !makes(&["table", "view"]) && !is_routine => {
-                (Kind::Write, 0)
+                (Kind::Write, CALLS)
             }
             // The search path, or what a view uses, can make it temporary too.
             b"create" | b"alter" | b"import" => (Kind::Write, TEMPORARY | DEFINES),
-            b"drop" => (Kind::Write, releases(TEMPORARY)),
+            b"drop" => (Kind::Write, releases(TEMPORARY) | CALLS),
             b"do" => {
                 self.add_body(rest, catalog, depth);
                 (Kind::Write, 0)
             }
             b"load" => (Kind::Write, HIDDEN),
-            _ => (Kind::Write, 0),
+            b"update" | b"delete" | b"declare" | b"lock" | b"notify" => (Kind::Write, 0),
+            // Maintenance and DDL can run code that their text does not name, such as that of an event trigger.
+            _ => (Kind::Write, CALLS),
         };
         self.statements += 1;
         self.kind = self.kind.max(kind);
@@ -230,7 +238,16 @@ impl Traits {
         // These name things without running them.
         let only_names = is_routine || matches!(&*first, b"drop" | b"grant" | b"revoke" | b"comment");
         if matches!(kind, Kind::Read | Kind::Write) && !only_names {
-            self.scan(rest, kind == Kind::Read, catalog);
+            // The name after `WITH` is no function.
+            self.scan(
+                if &*first == b"with" {
+                    &tokens[start..]
+                } else {
+                    rest
+                },
+                kind == Kind::Read,
+                catalog,
+            );
         }
         if &*first == b"call" && self.has(UNKNOWN) {
             self.effects |= catalog.unreadable();
@@ -255,6 +272,9 @@ impl Traits {
                         self.keyword(&name, tokens[..index].last(), rest);
                     }
                     let mut marks = catalog.of_name(&name);
+                    if &*name == b"into" && !is_known_table(rest, catalog) {
+                        marks.written |= SERIAL;
+                    }
                     self.if_written |= marks.written;
                     if arguments.is_some() && marks.called & UNKNOWN != 0 {
                         match may_be_call(&tokens[..index], *has_distinct) {
@@ -318,7 +338,11 @@ impl Traits {
             (b"setseed", Some(_)) => HIDDEN,
             (b"pg_settings", _) if self.has(WRITES) => SETS_ANY | UNSYNCS,
             (b"pg_prepared_statements", _) => DIFFERS | LISTS,
-            (b"nextval" | b"setval" | b"pg_notify", Some(_)) => WRITES,
+            (b"insert" | b"default", _) => INSERTS,
+            (b"nextval" | b"setval", Some(_)) => WRITES | DRAWS,
+            (b"pg_notify", Some(_)) => WRITES,
+            // This function of pg_trgm is another way to write a `SET`.
+            (b"set_limit", Some(_)) => self.setting(b"pg_trgm.similarity_threshold"[..].into(), false),
             (b"currval" | b"lastval", Some(_)) => RECALLS,
             // Replicas do not get command IDs.
             (b"information_schema" | b"cmin" | b"cmax" | b"xmax", _) => DIFFERS,
@@ -337,11 +361,34 @@ impl Traits {
 /// `OPERATOR(…)`, a call can directly follow a parenthesis.
 fn may_be_call(before: &[Token<'_>], has_distinct: bool) -> bool {
     match before {
-        [.., last] if last.is(&["as", "table", "into", "exists", "references", "view", "recursive"]) => false,
+        [.., last]
+            if last.is(&[
+                "as",
+                "table",
+                "into",
+                "exists",
+                "references",
+                "view",
+                "recursive",
+                "with",
+            ]) =>
+        {
+            false
+        }
         [.., last] if last.kind == TokenKind::CloseParen => has_distinct,
         [first, .., last] => !(first.is(&["index", "unique"]) && last.is(&["on"])),
         _ => true,
     }
+}
+
+/// False if what follows `INTO` is not in the catalog, so that it may have a sequence.
+fn is_known_table(tokens: &[Token<'_>], catalog: &Catalog) -> bool {
+    let table = match tokens {
+        [_, dot, table, ..] if dot.kind == TokenKind::Dot => table,
+        [table, ..] => table,
+        [] => return false,
+    };
+    catalog.of_name(&table.name()).called & UNKNOWN == 0
 }
 
 /// True if what follows `CREATE` or `INTO` makes a temporary object.

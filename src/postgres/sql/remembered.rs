@@ -12,6 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::token::tokens;
 use super::{Kind, Traits};
 use crate::Catalog;
+use crate::effects::SIGNALS;
 
 const LENGTHS: std::ops::Range<usize> = 128..8192;
 /// A longer text is mostly its list of columns.
@@ -63,10 +64,10 @@ fn without_numbers(text: &[u8]) -> Option<SmallVec<[u8; MAX_SHAPE]>> {
 impl Traits {
     /// As [`Self::of`], for a text that contains its values.
     pub(crate) fn of_query(text: &[u8], catalog: &Catalog) -> Self {
-        match &without_numbers(text) {
-            Some(shape) => Self::of_prepared(shape, catalog),
-            None => Self::of(text, catalog),
-        }
+        // A process ID is the one number that matters.
+        (without_numbers(text).map(|shape| Self::of_prepared(&shape, catalog)))
+            .filter(|traits| !traits.has(SIGNALS))
+            .unwrap_or_else(|| Self::of(text, catalog))
     }
 
     /// As [`Self::of`], for a text whose values come apart from it.

@@ -32,7 +32,7 @@ pub(super) struct Call {
     is_local: Argument,
 }
 
-fn index_of(parameter: &Token<'_>) -> Option<usize> {
+pub(super) fn index_of(parameter: &Token<'_>) -> Option<usize> {
     parameter
         .text()
         .strip_prefix('$')?
@@ -153,6 +153,7 @@ impl Traits {
         for call in self.changes.iter().flat_map(|changes| &changes.calls) {
             traits.effects |= traits.add_call(call, &parameters);
         }
+        traits.bind_signal(&parameters);
         traits
     }
 

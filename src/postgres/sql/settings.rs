@@ -4,10 +4,11 @@ use squawk_lexer::TokenKind;
 
 use super::Traits;
 use super::set_config::Call;
+use super::signal::SignalCall;
 use super::token::{Name, Token};
 use crate::Catalog;
 use crate::effects::{
-    DIFFERS, Effects, HIDDEN, ISOLATES, READS_ANY, READS_SETTINGS, REPARSES, RESETS_MIDWAY, SETS,
+    DIFFERS, Effects, HIDDEN, ISOLATES, READS_ANY, READS_SETTINGS, REPARSES, REPATHS, RESETS_MIDWAY, SETS,
     SETS_LOCALLY, UNSYNCS,
 };
 
@@ -21,6 +22,7 @@ pub(super) struct Changes {
     pub(super) calls: Vec<Call>,
     /// Functions that the catalog lacks, and whose changes are therefore not known yet.
     pub(super) unknown: Vec<Name>,
+    pub(super) signal: Option<SignalCall>,
 }
 
 impl Traits {
@@ -119,9 +121,11 @@ impl Traits {
             b"transaction_isolation" | b"transaction_read_only" | b"transaction_deferrable" => {
                 return ISOLATES;
             }
+            b"search_path" | b"role" => REPATHS,
+            b"session_authorization" => REPATHS | REPARSES,
             _ if is_plain(&name) && affects_plans(&name) => REPARSES,
             _ if is_plain(&name) => 0,
-            _ if is_local => return SETS_LOCALLY | DIFFERS | UNSYNCS | REPARSES,
+            _ if is_local => return SETS_LOCALLY | DIFFERS | UNSYNCS | REPARSES | REPATHS,
             _ => return HIDDEN,
         };
         self.settings.push(name);

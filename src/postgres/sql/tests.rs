@@ -238,7 +238,7 @@ fn the_catalog_names_the_settings_that_its_code_uses() {
     assert_eq!(traits("table notes").effects, READS_SETTINGS | DERIVED | FOLDS);
     assert_eq!(
         traits("select audit()").effects,
-        DIFFERS | READS_ANY | WRITES | DERIVED | VOLATILE
+        DIFFERS | READS_ANY | WRITES | DERIVED | VOLATILE | DRAWS
     );
 }
 
@@ -337,6 +337,7 @@ fn a_list_of_columns_is_not_taken_for_a_call() {
         "insert into new (a) select 1",
         "select 1 from f(1) new (a)",
         "create index on new (a)",
+        "with new (a) as (table t) table new",
     ] {
         assert!(!traits(text).has(UNKNOWN), "{text}");
     }
@@ -383,5 +384,72 @@ fn numbers_in_names_are_not_taken_for_values() {
         let [remembered, whole] =
             [Traits::of_query, Traits::of].map(|of| format!("{:?}", of(text.as_bytes(), &catalog)));
         assert_eq!(remembered, whole, "{text}");
+    }
+}
+
+#[test]
+fn only_a_write_that_may_use_a_sequence_draws_from_one() {
+    let catalog = Catalog::of(&[
+        ["known", "", "", "plain numbered audited"],
+        ["written", "numbered", "serial", ""],
+        ["written", "audited", "plain", "audit()"],
+        ["function", "audit", "volatile", "insert into numbered values (1)"],
+    ]);
+    for (text, draws) in [
+        ("insert into numbered values (1)", true),
+        ("with a as (insert into public.numbered values (1)) select", true),
+        ("update numbered set id = default", true),
+        ("delete from audited", true),
+        ("insert into created_a_moment_ago values (1)", true),
+        ("select nextval('s')", true),
+        ("insert into public.plain values (1)", false),
+        ("update numbered set a = 1", false),
+        ("table numbered", false),
+    ] {
+        assert_eq!(
+            Traits::of(text.as_bytes(), &catalog).effects & DRAWS == DRAWS,
+            draws,
+            "{text}"
+        );
+    }
+}
+
+#[test]
+fn only_a_plain_call_is_taken_for_a_signal() {
+    let signal = |text: &str, parameter: &[u8]| {
+        let bind = [
+            b"\0\0\0\0\0\x01",
+            &(parameter.len() as u32).to_be_bytes()[..],
+            parameter,
+        ]
+        .concat();
+        let found = Traits::of_query(text.as_bytes(), &catalog())
+            .bound(&bind)
+            .signal();
+        found.map(|signal| (signal.process, signal.terminates))
+    };
+    let id = 1_234_567_890_u32;
+    for parameter in [
+        &b"1234567890"[..],
+        &id.to_be_bytes(),
+        &u64::from(id).to_be_bytes(),
+    ] {
+        assert_eq!(
+            signal("SELECT pg_cancel_backend($1);", parameter),
+            Some((id, false))
+        );
+    }
+    for (text, found) in [
+        ("select pg_cancel_backend(1234567890)", Some((id, false))),
+        (
+            "select pg_catalog.pg_terminate_backend('1234567890'::int, 500) as done",
+            Some((id, true)),
+        ),
+        ("select pg_cancel_backend(1234567890) where false", None),
+        ("select pg_cancel_backend(1234567890), 1", None),
+        ("select pg_cancel_backend(1234567890); select 1", None),
+        ("select pg_cancel_backend(pid) from pg_stat_activity", None),
+    ] {
+        assert_eq!(signal(text, b""), found, "{text}");
     }
 }

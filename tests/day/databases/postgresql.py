@@ -129,6 +129,21 @@ class Postgres(Cluster):
         await connection.close()
 
     @contextlib.asynccontextmanager
+    async def locked_table(self) -> AsyncIterator[None]:
+        """Whoever wanted to print its policy or its view as SQL would have to wait for the lock."""
+        await self.script("""
+            CREATE TABLE archive (tenant text);
+            ALTER TABLE archive ENABLE ROW LEVEL SECURITY;
+            CREATE POLICY own ON archive USING (tenant = current_setting('app.tenant', true));
+            CREATE VIEW own_archive AS SELECT * FROM archive WHERE tenant = current_setting('app.tenant', true)""")
+        connection = await self.connect(self.primary, "postgres")
+        async with connection.transaction():
+            await connection.execute("ALTER TABLE archive ADD added int")
+            yield
+        await connection.execute("DROP TABLE archive CASCADE")
+        await connection.close()
+
+    @contextlib.asynccontextmanager
     async def slow_inserts(self, table: str, column: str, prefix: str, seconds: int) -> AsyncIterator[None]:
         await self.script(f"""
             CREATE FUNCTION slow_{table}() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep({seconds}); RETURN NEW; END';

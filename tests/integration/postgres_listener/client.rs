@@ -128,6 +128,11 @@ impl Client {
         self.ask(&[query(text)]).await
     }
 
+    /// The process ID that it has got at its login.
+    pub(super) fn process(&self) -> u32 {
+        u32::from_be_bytes(*self.key.first_chunk().unwrap())
+    }
+
     pub(super) async fn cancel(&self, address: SocketAddr) {
         let request = message(0, [&[4, 210, 22, 46][..], &self.key].concat());
         assert_eq!(

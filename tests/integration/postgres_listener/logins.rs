@@ -14,9 +14,13 @@ fn psql(proxy: &Proxy, options: &str) -> String {
 }
 
 pub(super) fn psql_at(port: u16, options: &str) -> String {
+    run_psql(port, options, "select 'in' /* bellwether: replica */")
+}
+
+pub(super) fn run_psql(port: u16, options: &str, statement: &str) -> String {
     let target = format!("host=127.0.0.1 port={port} dbname=postgres password=hünter2 {options}");
     let output = Command::new("psql")
-        .args(["-XAtwc", "select 'in' /* bellwether: replica */", &target])
+        .args(["-XAtwc", statement, &target])
         .output()
         .unwrap();
     String::from_utf8_lossy(&[output.stdout, output.stderr].concat())

@@ -1,13 +1,17 @@
 //! The listener for PostgreSQL, with real servers.
 
 mod client;
+mod console;
+mod controls;
 mod costs;
 mod failover;
 mod logins;
+mod migrations;
 mod pool;
 mod reads;
 mod reuse;
 mod rights;
+mod signals;
 mod switchover;
 
 pub(crate) use self::client::Client;

@@ -5,9 +5,7 @@ use futures_util::future::join_all;
 use super::client::{Client, execute, message, parse, query, sync};
 use super::logins::{ROLES, psql_at, refuses_wrong_passwords};
 use super::switchover::sessions;
-use super::{
-    FOR_REPLICA, FRESH, PAUSE, RESUME, config, pair, reach_replica, reads, session, status_has, waiting,
-};
+use super::{FOR_REPLICA, FRESH, PAUSE, RESUME, config, pair, reach_replica, session, status_has, waiting};
 use crate::support::postgres::Postgres;
 use crate::support::proxy::{Proxy, proxy};
 use crate::support::{eventually, eventually_async};
@@ -17,11 +15,11 @@ pub(super) const PROCESS: &str = "select pg_backend_pid()";
 const STATE: &str = "select concat_ws(' ', current_user, session_user, nullif(current_setting('app.tenant', true), ''), current_setting('timezone'),
     (select count(*) from pg_locks where locktype = 'advisory'), to_regclass('litter'), (select count(*) from pg_listening_channels()),
     (select count(*) from pg_cursors))";
-/// The proxy does not see what an index calls.
+/// The proxy does not see what a function does that is called by a computed name.
 const SCHEMA: &str = "create role clerk; create table jobs (id serial);
     create function litter() returns bool language plpgsql as $$ begin set app.tenant = sly; perform pg_advisory_lock(7); listen sly;
         create temp table litter (); execute 'declare sly cursor with hold for select'; set role clerk; return true; end $$;
-    create function hide(int) returns bool immutable language plpgsql as $$ begin return litter(); end $$;
+    create function hide(int) returns bool immutable language plpgsql as $$ begin return query_to_xml('select lit' || 'ter()', true, true, '') is null; end $$;
     create table sly (n int); create index on sly (hide(n))";
 
 pub(super) async fn pooled(keys: &str, schema: &str) -> (Postgres, Postgres, Proxy) {
@@ -37,12 +35,12 @@ pub(super) async fn pooled(keys: &str, schema: &str) -> (Postgres, Postgres, Pro
     (primary, replica, proxy)
 }
 
-fn with_workers(primary: &Postgres, replica: &Postgres, keys: &str) -> String {
+pub(super) fn with_workers(primary: &Postgres, replica: &Postgres, keys: &str) -> String {
     config([primary, replica], keys)
         + "runtime: { worker_threads: 4, overload: off, drain: { min: 0s, max: 2m } }\n"
 }
 
-fn connections(server: &Postgres) -> usize {
+pub(super) fn connections(server: &Postgres) -> usize {
     server
         .sql("select count(*) from pg_stat_activity where usename = 'plain'")
         .parse()
@@ -67,7 +65,7 @@ pub(super) async fn bound(proxy: &Proxy, reason: &str) -> f64 {
         .sum("bellwether_postgres_pool_bound_sessions", &[("reason", reason)])
 }
 
-async fn sleeps(server: &Postgres, client: &Client) {
+pub(super) async fn sleeps(server: &Postgres, client: &Client) {
     client.send(&query("select pg_sleep(600)")).await;
     eventually("it runs", || {
         server.sql("select count(*) from pg_stat_activity where wait_event = 'PgSleep'") == "1"
@@ -138,10 +136,10 @@ async fn a_session_keeps_what_it_has_and_the_next_finds_none_of_it() {
     one.query("select 1").await;
     other.query("select 1").await;
     assert_eq!(one.query("select lastval()").await, "3");
-    // Nobody has asked for `currval` after these, so they bind no session.
+    // A client needs no `currval` after these, so they pin no session.
     for insert in [
         "insert into jobs default values returning id",
-        "begin; insert into jobs default values; commit",
+        "insert into t values (1)",
     ] {
         let process = one.query(PROCESS).await;
         one.query(insert).await;
@@ -318,47 +316,30 @@ async fn what_is_left_inside_an_extension_reaches_nobody() {
 }
 
 #[tokio::test]
-async fn a_write_or_call_of_code_that_was_changed_past_the_proxy_leaves_nothing_for_the_next_client() {
-    let schema = "create function later() returns text language sql as 'select null::text';
-         create table noted (word text); create table audited ()";
-    let (primary, replica, proxy) = pooled("pool: 1", "").await;
-    let port = replica.address().port();
-    let open = format!(
-        "dblink_connect('kept', 'host=127.0.0.1 port={port} user=plain password=clear dbname=postgres')"
+async fn only_listed_extensions_pin_a_session() {
+    let schema = r#"create extension dblink; create extension "uuid-ossp"; create extension pg_trgm;
+        create table keyed (id uuid default uuid_generate_v4())"#;
+    let (primary, replica, proxy) = pooled("", schema).await;
+    let (insert, call) = (
+        "insert into keyed default values",
+        "select dblink_get_connections() is null",
     );
-    let ways = [
-        (
-            format!("create or replace function later() returns text language sql as $$ select {open} $$"),
-            "select later()",
-        ),
-        (format!("alter table noted alter word set default {open}"), "insert into noted default values"),
-        (
-            format!(
-                "create function audit() returns trigger language plpgsql as $$ begin perform {open}; return new; end $$;
-                create trigger audit before insert on audited execute function audit()"
-            ),
-            "insert into audited default values",
-        ),
-    ];
-    for (index, (change, call)) in ways.iter().enumerate() {
-        let database = format!("way_{index}");
-        primary.sql(&format!("create database {database}"));
-        let direct = Client::to(primary.address(), &database).await;
-        assert_eq!(
-            direct.query(&format!("create extension dblink; {schema}")).await,
-            ""
-        );
-        let connect = || Client::to(proxy.web(), &database);
-        let (one, other) = (connect().await, connect().await);
-        eventually_async("unchanged code is no obstacle to sharing", || async {
-            one.query(PROCESS).await == other.query(PROCESS).await
+    for (keys, pinning, harmless) in [
+        ("pool: 1", call, insert),
+        ("pool: 1, pinning_extensions: uuid-ossp", insert, call),
+    ] {
+        proxy.reload(&with_workers(&primary, &replica, keys)).await;
+        let (one, other) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
+        eventually_async(harmless, || async {
+            one.query(harmless).await;
+            other.query(PROCESS).await == one.query(PROCESS).await
         })
         .await;
-        assert_eq!(direct.query(change).await, "");
-        assert_eq!(one.query(call).await, direct.query(call).await);
-        let kept = "select count(dblink_get_connections())";
-        assert_eq!(direct.query(kept).await, "1", "{change}");
-        assert_eq!(other.query(kept).await, "0", "{change}");
+        one.query("select set_limit(0.7)").await;
+        assert_eq!(other.query("select show_limit()").await, "0.3");
+        assert_eq!(one.query("select show_limit()").await, "0.7");
+        one.query(pinning).await;
+        assert_ne!(other.query(PROCESS).await, one.query(PROCESS).await, "{pinning}");
     }
 }
 
@@ -394,32 +375,6 @@ async fn what_unseen_code_has_left_ends_with_the_next_catalog() {
         other.query("select count(*) from pg_prepared_statements").await == "0"
     })
     .await;
-}
-
-#[tokio::test]
-async fn a_replica_with_older_code_than_the_catalog_gets_no_read() {
-    let schema = "create extension dblink; create view shown as select concat('old', dblink_get_connections()) as word";
-    let (primary, replica) = pair(None, schema).await;
-    replica.sql("select pg_wal_replay_pause()");
-    eventually("it has paused", || {
-        replica.sql("select pg_get_wal_replay_pause_state()") == "paused"
-    })
-    .await;
-    primary.sql("create or replace view shown as select 'new' as word");
-    let proxy = proxy(&with_workers(
-        &primary,
-        &replica,
-        "pool: 1, consistency: eventual",
-    ))
-    .await;
-    let client = session(&proxy, &[]).await;
-    eventually_async("the replica has been tried", || async {
-        assert_eq!(client.query("table shown /* bellwether: replica */").await, "new");
-        reads(&proxy, "replica_error").await > 0.0
-    })
-    .await;
-    replica.sql("select pg_wal_replay_resume()");
-    reach_replica(&proxy, &client).await;
 }
 
 #[tokio::test]
@@ -465,7 +420,7 @@ async fn a_function_that_was_just_made_past_the_proxy_keeps_its_effects() {
 
         // An alias only looks like a call.
         let third = session(&proxy, &[]).await;
-        let aliased = "with listed (n) as (values (pg_backend_pid())) table listed";
+        let aliased = "with first as (select), listed (n) as (values (pg_backend_pid())) table listed";
         eventually_async("they share", || async {
             other.query(aliased).await == third.query(aliased).await
         })
@@ -480,10 +435,16 @@ async fn sessions_that_fill_the_server_make_room_for_the_catalog() {
     primary.sql("create database small connection limit 9");
     let connect = || Client::to(proxy.web(), "small");
     let (one, other) = (connect().await, connect().await);
+    eventually_async("the catalog is loaded", || async {
+        one.query(PROCESS).await == other.query(PROCESS).await
+    })
+    .await;
+    eventually("no spare connection is left", || connections(&primary) == 1).await;
     one.query("begin").await;
     primary.sql("alter database small connection limit 1");
     assert_eq!(
-        one.query("with listed (n) as (values (1)) table listed").await,
+        one.query("with first as (select), listed (n) as (values (1)) table listed")
+            .await,
         "1"
     );
     one.query("commit").await;

@@ -4,10 +4,11 @@ use super::client::{Client, execute, message, parse, query, sync};
 use super::costs::transactions;
 use super::logins::{ROLES, psql_at};
 use super::pool::{PROCESS, bound, pooled, queued};
+use super::switchover::sessions;
 use super::{FRESH, reach_replica, reads, session, status_has};
 use crate::support::eventually_async;
 
-fn with_parameters(text: &str, values: &[&str]) -> Vec<u8> {
+pub(super) fn with_parameters(text: &str, values: &[&str]) -> Vec<u8> {
     let mut bind = vec![0, 0, 0, 0, 0, values.len() as u8];
     for value in values {
         bind.extend((value.len() as u32).to_be_bytes());
@@ -24,9 +25,10 @@ fn with_parameters(text: &str, values: &[&str]) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn only_a_write_or_a_call_costs_a_reset_and_nothing_costs_a_login() {
+async fn only_user_defined_code_costs_a_reset_and_nothing_costs_a_login() {
     let schema = "create function one() returns int stable language sql as 'select 1';
-        create function run(text) returns void language plpgsql as 'begin execute $1; end'";
+        create function run(text) returns void language plpgsql as 'begin execute $1; end';
+        create table checked (n int check (n = one())); create table numbered (id serial, n int)";
     let (_primary, _replica, proxy) = pooled("pool: 1", schema).await;
     let (one, other) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
     let process = one.query(PROCESS).await;
@@ -35,7 +37,9 @@ async fn only_a_write_or_a_call_costs_a_reset_and_nothing_costs_a_login() {
         ("begin; set local app.tenant = 'a'; table t; commit", true),
         ("reset all", true),
         ("select one()", false),
-        ("delete from t", false),
+        ("insert into t values (1); delete from t", true),
+        ("update numbered set n = 1", true),
+        ("insert into checked values (1)", false),
         ("select run('select 1')", false),
         ("create temp table ids (n int) on commit drop", false),
         ("create temp table ids (n int); drop table ids", false),
@@ -291,7 +295,7 @@ async fn status_names_a_missing_privilege_and_the_logins_that_it_costs() {
     let clients = [session(&proxy, &[]).await, session(&proxy, &[]).await];
     eventually_async("the logins are reported", || async {
         for client in clients.iter().cycle().take(10) {
-            assert_eq!(client.query("delete from t").await, "");
+            assert_eq!(client.query("do 'begin end'").await, "");
         }
         proxy
             .admin_get("/api/v1/overview")
@@ -334,12 +338,21 @@ async fn a_new_function_pins_its_caller_once_the_catalog_shows_what_it_does() {
 async fn a_client_that_leaves_takes_its_connection_along_only_if_it_still_has_a_lock() {
     let (_primary, _replica, proxy) = pooled("pool: 1", "").await;
     let other = session(&proxy, &[]).await;
-    for (last, is_kept) in [("select pg_advisory_unlock_all()", true), ("select 1", false)] {
+    let unlock = "select pg_advisory_unlock_all()";
+    for (last, says_goodbye, is_kept) in [
+        (unlock, true, true),
+        (unlock, false, true),
+        ("select 1", true, false),
+    ] {
         // This uses up the inspections that a session gets without need.
         let one = session(&proxy, &["select pg_advisory_lock(1)"; 20]).await;
         let process = one.query(PROCESS).await;
         one.query(last).await;
-        one.ask(&[message(b'X', "")]).await;
+        if says_goodbye {
+            one.ask(&[message(b'X', "")]).await;
+        }
+        drop(one);
+        eventually_async("it has left", || async { sessions(&proxy).await.len() == 1 }).await;
         assert_eq!(other.query(PROCESS).await == process, is_kept, "{last}");
     }
 }
@@ -356,6 +369,12 @@ async fn a_cached_login_ends_when_the_server_would_refuse_it() {
     );
     let ban = "grant banned to shop";
     primary.sql(ban);
+    // With an error in its other file, the server applies `pg_hba.conf` without showing that it has reloaded anything.
+    let misspelled = format!("{}/postgresql.auto.conf", primary.sql("show data_directory"));
+    let unnoticed = format!(
+        "copy (values ('work_memm = 1')) to '{misspelled}'; {}",
+        hba.replace("+banned", "shop")
+    );
     for (change, error, undo) in [
         (&*hba, "rejects", "revoke banned from shop"),
         (ban, "rejects", "revoke banned from shop"),
@@ -364,6 +383,7 @@ async fn a_cached_login_ends_when_the_server_would_refuse_it() {
             "not permitted",
             "alter role shop login",
         ),
+        (&*unnoticed, "rejects", "select"),
     ] {
         assert_eq!(log_in(), "in");
         primary.sql(change);

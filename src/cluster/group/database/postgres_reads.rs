@@ -1,6 +1,6 @@
 //! The questions to PostgreSQL that a listener for it needs: positions, verifiers and the catalog.
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bellwether_core::Moment;
@@ -11,6 +11,7 @@ use tokio_postgres::{Row, Statement};
 use super::postgres::{Client, explain};
 use super::{Engine, Failure, Location, connection};
 use crate::Cluster;
+use crate::postgres::Survey;
 
 const FLUSHED: &str = "select pg_current_wal_flush_lsn()";
 const FLUSHED_AND_SNAPSHOT: &str = "select pg_current_wal_flush_lsn(), txid_current_snapshot()::text";
@@ -37,6 +38,13 @@ const LOGIN_RULES: &str = "select concat_ws(' ', pg_conf_load_time(), r, d, has_
 const FREE_CONNECTIONS: &str =
     "select current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
     - coalesce(current_setting('reserved_connections', true)::int, 0) - sum(pg_stat_get_db_numbackends(oid)) from pg_database";
+/// `DROP DATABASE`, and the statements that copy or rename a database, hold such a lock while they wait for its connections to end.
+const CLAIMED_DATABASES: &str = "array(select datname::text from pg_locks join pg_database d on d.oid = objid
+    where locktype = 'object' and classid = 1262 and mode in ('ShareLock', 'AccessExclusiveLock'))";
+/// Changes with the defaults of roles and databases, and when a role is dropped that still has connections.
+const LOGINS: &str = "concat((select sum(hashtext(s::text)) from pg_db_role_setting s),
+    array(select distinct usesysid from pg_stat_activity where usesysid is not null and usename is null order by 1))";
+const MAY_LOG_IN: &str = "select from pg_roles where rolname = $1::name and rolcanlogin";
 const HAS_ROOM: &str = "select from pg_database where datname = current_database() and datconnlimit < 0
     and (select rolconnlimit < 0 from pg_roles where rolname = session_user)
     and (select sum(pg_stat_get_db_numbackends(oid)) from pg_database) < current_setting('max_connections')::int * 3 / 4";
@@ -204,6 +212,23 @@ impl PostgresConnection {
             .map_or(Ok(None), |row| row.try_get(0).map_err(failed))
     }
 
+    pub(crate) async fn survey(&self) -> Result<Survey, Failure> {
+        let query = format!("select ({FREE_CONNECTIONS}), {CLAIMED_DATABASES}, {LOGINS}");
+        let rows = self.rows(&query, &[]).await?;
+        let row = rows
+            .first()
+            .ok_or_else(|| Failure::not_understood("it returns no row"))?;
+        Ok(Survey {
+            free_connections: row.try_get(0).map_err(failed)?,
+            claimed_databases: row.try_get(1).map_err(failed)?,
+            logins: row.try_get(2).map_err(failed)?,
+        })
+    }
+
+    pub(crate) async fn may_log_in(&self, role: &str) -> Result<bool, Failure> {
+        Ok(!self.rows(MAY_LOG_IN, &[(&role, Type::TEXT)]).await?.is_empty())
+    }
+
     /// True if nobody is likely to miss this connection, because the server is far from any limit.
     pub(crate) async fn can_be_spared(&self) -> bool {
         self.rows(HAS_ROOM, &[]).await.is_ok_and(|rows| !rows.is_empty())
@@ -227,8 +252,13 @@ impl PostgresConnection {
             .map_or(Ok(String::new()), |row| row.try_get(0).map_err(failed))
     }
 
-    /// The fingerprint of the catalog, and the catalog unless that is the `known` one.
-    pub(crate) async fn catalog(&self, known: &str) -> Result<(String, Option<Catalog>), Failure> {
+    /// The fingerprint of the catalog, and the catalog unless that is the `known` one. Without a list of the extensions that are
+    /// `pinning`, all are.
+    pub(crate) async fn catalog(
+        &self,
+        known: &str,
+        pinning: Option<Arc<[String]>>,
+    ) -> Result<(String, Option<Catalog>), Failure> {
         let fingerprint = self.fingerprint().await?;
         if fingerprint == known {
             return Ok((fingerprint, None));
@@ -236,9 +266,15 @@ impl PostgresConnection {
         let rows = self.rows(Catalog::DEFINITIONS, &[]).await?;
         let judging = tokio::task::spawn_blocking(move || {
             let columns = |row| [0, 1, 2, 3].map(|column| Row::try_get(row, column).unwrap_or_default());
-            Catalog::of(&rows.iter().map(columns).collect::<Vec<_>>())
+            let pins = |name: &str| {
+                pinning
+                    .as_ref()
+                    .is_none_or(|all| all.iter().any(|own| own == name))
+            };
+            let catalog = Catalog::judging(&rows.iter().map(columns).collect::<Vec<_>>(), &fingerprint, pins);
+            (fingerprint, catalog)
         });
-        let catalog = judging.await.map_err(Failure::not_understood)?;
+        let (fingerprint, catalog) = judging.await.map_err(Failure::not_understood)?;
         Ok((fingerprint, Some(catalog)))
     }
 

@@ -87,6 +87,13 @@ impl Conversation {
         all
     }
 
+    pub(super) fn counting_from(labels: usize) -> Self {
+        Self {
+            labels,
+            ..Self::default()
+        }
+    }
+
     /// Ends with a look at all that the session has.
     pub(super) fn random(rng: &mut Prng, length: usize) -> Self {
         use Style::{BeginInPipeline, BeginInUnit, DescribedFirst, Extended, Pdo, Simple};

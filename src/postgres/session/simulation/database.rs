@@ -44,6 +44,8 @@ pub(super) struct Database {
     uncommitted: usize,
     has_lock: bool,
     last_value: Option<String>,
+    /// The search path under which `balance` was first called. Nothing resets it.
+    types: Option<String>,
 }
 
 impl Database {
@@ -128,9 +130,13 @@ impl Database {
             }
             ["discard", "all"] if self.status != Status::Idle || self.uncommitted > 0 => return Err("25001"),
             ["discard", "all"] => {
-                *self = Self::default();
+                *self = Self {
+                    types: self.types.take(),
+                    ..Self::default()
+                };
                 return Ok("DISCARD ALL");
             }
+            ["discard", "sequences"] => self.last_value = None,
             ["create", "temp", ..] | ["discard", "temp"] => self.now.has_temporary = words[0] == "create",
             ["listen" | "unlisten", _] => self.now.listens = words[0] == "listen",
             ["select", "pg_advisory_lock", _] => self.has_lock = true,
@@ -140,6 +146,11 @@ impl Database {
                 self.uncommitted += 1;
                 self.last_value = Some(label.replace('.', ""));
                 self.rows.push(vec![label.to_owned()]);
+            }
+            ["update", ..] => self.uncommitted += 1,
+            ["select", "balance"] => {
+                let path = self.setting("search_path").to_owned();
+                self.rows.push(vec![self.types.get_or_insert(path).clone()]);
             }
             ["select", "lastval"] => self
                 .rows
@@ -205,10 +216,10 @@ impl Database {
         } else if let Some((_, rest)) = sql.split_once(" start ") {
             self.last_value
                 .get_or_insert_with(|| rest.split(';').next().unwrap().to_owned());
+        } else if sql.contains("current_schemas") {
+            self.rows.push(vec![self.setting("search_path").to_owned()]);
         } else if sql.starts_with("listen ") {
             self.now.listens = true;
-        } else if sql == "discard sequences" {
-            self.last_value = None;
         } else if world.flaw == Some(Flaw::UndoesReset) && matches!(sql, "commit" | "discard all") {
             self.roll_back(Status::Idle);
         } else if !matches!(sql, "select" | "close all") && !sql.contains("bellwether") {

@@ -7,6 +7,7 @@ mod database;
 mod rival;
 mod server;
 mod shell;
+mod tenants;
 mod tests;
 
 use std::collections::BTreeSet;
@@ -39,6 +40,7 @@ fn catalog(nature: &str, code: &str) -> Catalog {
         ],
         ["function", "add_job", nature, code],
         ["word", "sly", "code", ""],
+        ["written", "t", "serial", ""],
     ])
 }
 

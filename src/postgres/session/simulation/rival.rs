@@ -21,6 +21,7 @@ const LITTER: &[&str] = &[
     "set app.tenant = 'z'",
     "set timezone = 'Japan'",
     "set role = 'boss'",
+    "insert into t values (9)",
 ];
 
 pub(super) struct Shared(Pool<(Server, Backend)>);
@@ -35,7 +36,7 @@ impl Default for Shared {
 pub(super) fn demand() -> Demand {
     Demand {
         idle: Duration::from_secs(60),
-        recalls: Some(crate::Recall::Unusual),
+        recalls: Some(crate::Recall::Usual),
         ..Demand::default()
     }
 }

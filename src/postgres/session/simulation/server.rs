@@ -208,7 +208,7 @@ impl Server {
             row.extend(
                 self.statements
                     .keys()
-                    .filter(|name| *name != "bellwether/own")
+                    .filter(|name| !name.is_empty() && *name != "bellwether/own")
                     .cloned(),
             );
         }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bellwether_core::group::{ConsistencyLevel, Lineage};
 use bellwether_core::{Moment, Phase, Reason};
 use bellwether_postgres::startup::Startup;
-use bellwether_postgres::{Conditions, Report, Role, Session, Step};
+use bellwether_postgres::{Conditions, Report, Role, Session, Signal, Step};
 use tokio::io::AsyncWriteExt as _;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
@@ -20,7 +20,7 @@ use tokio::time::timeout;
 use super::backlog::{self, Backlog};
 use super::credentials::Credentials;
 use super::member::Server;
-use super::pool::{Pooling, Turn};
+use super::pool::{Pooling, Turn, is_pooled_process};
 use super::replica::Reads;
 use super::report::Tally;
 use super::{BRIEF, LoggedIn, NOT_ALLOWED, STOPPING, Socket, cancel_at, cluster_of};
@@ -54,6 +54,8 @@ enum Event {
     Reconnect,
     /// Its pool has room for a connection.
     Open,
+    /// Its pool needs a connection that no transaction waits for, and only a session can log in.
+    OpenAhead,
 }
 
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
@@ -125,11 +127,11 @@ impl Driver {
         } = logged_in;
         let (cluster, wheel) = (Arc::clone(&primary.cluster), &cx.worker.tools.wheel);
         let registration = cluster.register_session(greeting.key());
-        let catalog = cluster.catalog(&startup.database(), wheel.recent());
+        let catalog = cx.catalog(&cluster);
         let era = catalog.get(wheel.recent()).0.catalog.era();
         let pooling = primary
             .place()
-            .map(|_| Pooling::new(&cx, &cluster, &startup, era));
+            .map(|place| Pooling::new(&cx, place, &startup, era));
         let mut session = match pooling {
             Some(_) => Session::pooled(greeting),
             None => Session::new(greeting, cx.tcp.terms.policy.level < ConsistencyLevel::Leader),
@@ -190,6 +192,7 @@ impl Driver {
         });
         driver.borrow(Role::Primary, PostgresLoan::Opened);
         driver.introduce();
+        driver.refresh_catalog();
         driver
     }
 
@@ -205,6 +208,7 @@ impl Driver {
                 Event::Step(Step::End) => return Box::pin(self.close()).await,
                 Event::Reconnect => Box::pin(self.reconnect()).await,
                 Event::Open => _ = Box::pin(self.open_primary()).await,
+                Event::OpenAhead => _ = Box::pin(self.open_ahead()).await,
                 Event::Cancel(_sender_waits) => Box::pin(self.cancel()).await,
             }
         }
@@ -274,7 +278,10 @@ impl Driver {
             }
             if !self.is_leaving(task) || !self.session.is_idle() {
                 self.was_held = false;
-                return Poll::Pending;
+                return match self.takes_login_request() {
+                    true => Poll::Ready(Event::OpenAhead),
+                    false => Poll::Pending,
+                };
             }
             self.end(Reason::Draining, &STOPPING);
         }
@@ -331,6 +338,13 @@ impl Driver {
                 (Arc::clone(listener), Arc::clone(tcp), Arc::clone(cluster));
             self.timer.set(self.timer.wheel().recent());
             self.resize_pools();
+            let catalog = self.cx.catalog(&self.cluster);
+            if !Arc::ptr_eq(&catalog, &self.catalog) {
+                self.catalog = catalog;
+                self.pooling
+                    .iter_mut()
+                    .for_each(|pooling| pooling.definitions = 0);
+            }
             if !self.cx.admits_role() || (self.is_trusted && !self.cx.trusts_client(&self.cluster)) {
                 self.end(Reason::Denied, &NOT_ALLOWED);
             }
@@ -434,6 +448,9 @@ impl Driver {
             self.cluster
                 .metrics
                 .bytes(self.cx.worker.id, direction, bytes as u64);
+            if let Some(pooling) = &self.pooling {
+                pooling.meter.count_bytes(direction, bytes);
+            }
             let carried = self.cx.carried.get_mut();
             *(if direction == Direction::Sent {
                 &mut carried.up
@@ -456,6 +473,7 @@ impl Driver {
         conditions.is_held = self.is_held() || self.cluster.holds_transactions();
         if let Some(pooling) = &mut self.pooling {
             pooling.era = loaded.catalog.era();
+            conditions.now = self.timer.wheel().recent().since(Moment::ZERO);
             conditions.looked_up = loaded.looked_up();
             conditions.has_caught_up = loaded.includes(pooling.definitions, self.timer.wheel().recent());
             conditions.is_held |= pooling.is_overdue && !self.session.has_transaction();
@@ -492,10 +510,26 @@ impl Driver {
         {
             pooling.definitions = self.catalog.definitions();
         }
-        if let Some(recall) = news.recalled {
-            self.role.note_recall(recall);
+        if let Some(pooling) = &self.pooling {
+            pooling.meter.count_answers(news.answers);
+        }
+        if news.recalled.is_some()
+            && let Some(place) = self.primary.as_mut().and_then(Server::place)
+        {
+            place.note_recall();
+        }
+        if let Some(signal) = news.signal {
+            self.pass_signal(signal);
+            return self.advance();
         }
         step
+    }
+
+    /// Only the process IDs of a pool are handled here. The server has already acted on a real one.
+    fn pass_signal(&mut self, signal: Signal) {
+        if is_pooled_process(signal.process) && self.cluster.signal_session(&self.startup.user(), signal) {
+            self.session.confirm_signal();
+        }
     }
 
     pub(super) fn end(&mut self, reason: Reason, report: &Report) {
@@ -512,11 +546,10 @@ impl Driver {
                 &self.replica
             }
         {
-            _ = timeout(
-                BRIEF,
-                cancel_at(&self.cx.worker, &server.cluster, server.index, &key),
-            )
-            .await;
+            let cancelling = cancel_at(&self.cx.worker, &server.cluster, server.index, &key);
+            if timeout(BRIEF, cancelling).await == Ok(true) {
+                self.session.cancel_arrived(role);
+            }
         }
     }
 

@@ -78,7 +78,7 @@ impl Server {
     pub(super) fn process(&self) -> Option<u32> {
         match &self.source {
             Source::Own { process, .. } => Some(*process),
-            Source::Pool(place) => Some(place.connection.as_ref()?.process),
+            Source::Pool(place) => Some(place.connection.as_ref()?.facts.process),
         }
     }
 

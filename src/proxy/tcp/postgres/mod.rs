@@ -45,7 +45,7 @@ use crate::admission::check_overload;
 use crate::leader::tie::while_tied;
 use crate::permit::RouteRefusal;
 use bellwether_cluster::Cluster;
-use bellwether_cluster::postgres::{LoginKey, SharedRole};
+use bellwether_cluster::postgres::{LoginKey, SharedCatalog, SharedRole};
 use bellwether_net::PeerInfo;
 use bellwether_remote::Password;
 use bellwether_snapshot::{Listener, Snapshot, Tcp};
@@ -150,6 +150,16 @@ async fn start(
         (Ok(_), _) if cx.listener.tls.is_some() && cx.peer.tls.is_none() => {
             Err((Reason::Denied, NEEDS_TLS.into()))
         }
+        (Ok(Opening::Startup(_)), Some(cluster)) if cx.is_for_console() => {
+            let console = Box::pin(cx.run_console(&cluster, &mut client));
+            tokio::select! {
+                result = console => match result {
+                    Ok(()) => return None,
+                    Err(refusal) => Err(refusal),
+                },
+                () = poll_fn(|task| driver::ready_if(draining.poll_draining(task))) => Err((Reason::Draining, STOPPING.into())),
+            }
+        }
         (Ok(Opening::Startup(startup)), Some(cluster)) => tokio::select! {
             result = Box::pin(cx.log_in(Arc::clone(&cluster), &mut client, startup)) => result.inspect_err(|(reason, _)| {
                 if bellwether_core::status::is_failure(*reason) {
@@ -233,6 +243,13 @@ impl ConnectionCx {
             || written.is_some_and(|networks| networks.admit_indexed(client))
     }
 
+    /// The catalog of the client's database, as this listener judges it.
+    fn catalog(&self, cluster: &Cluster) -> Arc<SharedCatalog> {
+        let database = self.login.as_deref().map_or("", |[_, database]| database);
+        let pinning = (self.listener.postgres_of(&self.tcp)).map(|postgres| &postgres.pinning_extensions);
+        cluster.catalog_for(database, pinning, self.worker.tools.wheel.recent())
+    }
+
     fn written_password(&self) -> Option<Password> {
         let [role, _] = self.login.as_deref()?;
         self.listener.postgres_of(&self.tcp)?.users.get(role).cloned()
@@ -269,15 +286,12 @@ impl ConnectionCx {
             (said, logged_in.greeting) = (welcome.freeze(), told);
         }
         if let Some(credentials) = &logged_in.credentials {
-            let (cluster, wheel) = (&logged_in.primary.cluster, &self.worker.tools.wheel);
+            let cluster = &logged_in.primary.cluster;
             cluster.set_postgres_trouble(PostgresTrouble::Login, &startup.user(), None);
             if credentials.has_proof() {
                 self.note_written_password(cluster, None);
                 cluster.set_postgres_trouble(PostgresTrouble::Password, &startup.user(), None);
             }
-            let catalog = cluster.catalog(&startup.database(), wheel.now());
-            catalog.refresh(cluster, wheel);
-            _ = timeout(Duration::from_secs(1), catalog.settled(wheel.recent())).await;
         }
         // The session finds out if the client has left.
         _ = client.send(&[AUTHENTICATION_OK, &said].concat()).await;
@@ -439,17 +453,18 @@ async fn cancel(worker: &Rc<Worker>, cluster: &Arc<Cluster>, key: &Bytes) {
         let mut all = tokio::task::JoinSet::new();
         for index in 0..cluster.endpoints.len() {
             let (worker, cluster, key) = (Rc::clone(worker), Arc::clone(cluster), key.clone());
-            all.spawn_local(async move { cancel_at(&worker, &cluster, index, &key).await });
+            all.spawn_local(async move { _ = cancel_at(&worker, &cluster, index, &key).await });
         }
         all.join_all().await;
     }
 }
 
-/// Returns when the server has acted, which it shows by closing the connection.
-async fn cancel_at(worker: &Worker, cluster: &Cluster, index: usize, key: &[u8]) {
-    if let Ok(io) = cluster.connect_aside(index, &worker.tools.wheel, worker.id).await {
-        let mut server = Socket::new(io);
-        _ = server.send(&cancel_request(key)).await;
-        _ = server.fill().await;
-    }
+/// Returns true when the server has acted, which it shows by closing the connection.
+async fn cancel_at(worker: &Worker, cluster: &Cluster, index: usize, key: &[u8]) -> bool {
+    let Ok(io) = cluster.connect_aside(index, &worker.tools.wheel, worker.id).await else {
+        return false;
+    };
+    let mut server = Socket::new(io);
+    server.send(&cancel_request(key)).await.is_ok()
+        && (server.fill().await).is_err_and(|end| end.kind() == std::io::ErrorKind::UnexpectedEof)
 }

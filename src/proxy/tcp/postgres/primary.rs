@@ -30,6 +30,9 @@ const ENDED: Report = Report::fixed(
     "The command was `bellwether sessions --end`.",
 );
 
+/// The server's own error after `pg_terminate_backend`.
+const TERMINATED: &[u8] = b"SFATAL\0VFATAL\0C57P01\0Mterminating connection due to administrator command\0\0";
+
 /// The end of a wait for the primary.
 enum Reached {
     /// The one that the session has.
@@ -58,6 +61,10 @@ impl Driver {
         match order {
             SessionOrder::Settle(done) => self.settle(done),
             SessionOrder::End => self.end(Reason::Denied, &ENDED),
+            SessionOrder::Terminate => {
+                self.cx.reason.get_or_insert(Reason::Denied);
+                self.session.end_with(TERMINATED);
+            }
             _cancel => drop(self.session.cancel()),
         }
     }

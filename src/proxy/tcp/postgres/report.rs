@@ -99,20 +99,30 @@ impl Driver {
         view.client = (self.cx.peer.client()).map_or_else(|| "local".to_owned(), |client| client.to_string());
         (view.role, view.database) = (self.startup.user(), self.startup.database());
         view.application = self.startup.application();
+        (view.connected, view.local) = (self.cx.started, self.cx.peer.destination());
+        view.has_tls = self.cx.peer.tls.is_some();
     }
 
     /// To be called before every wait.
     pub(super) fn show(&mut self, waiting: Option<Activity>) {
         let session = &self.session;
         let is_active = session.is_at_primary() || session.is_at_replica();
-        self.registration
-            .set_activity(match (is_active, session.has_transaction()) {
-                _ if let Some(waiting) = waiting => waiting,
-                (true, true) => Activity::ActiveInTransaction,
-                (true, false) => Activity::Active,
-                (false, true) => Activity::IdleInTransaction,
-                (false, false) => Activity::Idle,
-            });
+        let activity = match (is_active, session.has_transaction()) {
+            _ if let Some(waiting) = waiting => waiting,
+            (true, true) => Activity::ActiveInTransaction,
+            (true, false) => Activity::Active,
+            (false, true) => Activity::IdleInTransaction,
+            (false, false) => Activity::Idle,
+        };
+        self.registration.set_activity(activity);
+        let now = self.cx.worker.tools.wheel.recent();
+        if self
+            .pooling
+            .as_mut()
+            .is_some_and(|pooling| pooling.meter.enter(activity, now))
+        {
+            self.registration.set_since(now);
+        }
         self.registration
             .set_process(self.primary.as_ref().and_then(Server::process));
         let servers = [&self.primary, &self.replica].map(Option::as_ref);

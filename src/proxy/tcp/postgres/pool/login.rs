@@ -27,14 +27,18 @@ use crate::tcp::postgres::credentials::{Credentials, md5_digits};
 use crate::tcp::postgres::login::{self, Proof, Secret};
 use crate::tcp::postgres::member::{Found, Server, Source};
 use crate::tcp::postgres::server::{ACCEPTED, CLEARTEXT, Login, LoginError, MD5, nonce};
-use crate::tcp::postgres::{BRIEF, LOGIN, LoggedIn, Refusal};
+use crate::tcp::postgres::{BRIEF, LOGIN, LoggedIn, Refusal, TOO_MANY_CONNECTIONS};
 use bellwether_cluster::Cluster;
 use bellwether_cluster::postgres::{LoginKey, SharedRole};
 
 /// Time for which the primary's consent holds.
 const CONSENT: Duration = Duration::from_secs(1);
-/// Time after which the primary is asked again for its method.
-const METHOD: Duration = Duration::from_secs(5);
+/// Time after which the primary is asked again for its method. Only this shows a new `pg_hba.conf` if `postgresql.conf` has an error.
+const METHOD: Duration = Duration::from_secs(2);
+/// Time for which logins share a verifier. It is short, because a client with a newer password fails meanwhile.
+const VERIFIER: Duration = Duration::from_millis(20);
+/// This bit is set in the process IDs that clients get, and in that of no real process.
+const POOLED_PROCESS: u32 = 1 << 30;
 /// Time after which a login goes beside a pool that is busy. Its client may have to log in before it ends those transactions.
 const PATIENCE: Duration = Duration::from_millis(100);
 /// Answers that are remembered.
@@ -42,6 +46,9 @@ const MOST: usize = 1024;
 
 /// An answer of the primary, with the time at which it was asked for. One client at a time asks.
 type Remembered<T> = Arc<tokio::sync::Mutex<Option<(Moment, T)>>>;
+
+/// Answers by the hash of their role, and by that of whatever else they depend on.
+type Answers<T> = Mutex<HashMap<(u64, u64), Remembered<T>>>;
 
 /// A login that the primary has accepted.
 struct Consent {
@@ -55,8 +62,10 @@ struct Consent {
 #[derive(Default)]
 pub(super) struct Logins {
     /// The code of the request for a password, and the messages before it.
-    methods: Mutex<HashMap<u64, Remembered<(u32, Bytes)>>>,
-    consents: Mutex<HashMap<u64, Remembered<Consent>>>,
+    methods: Answers<(u32, Bytes)>,
+    /// Each with the value of `definitions` before it was read.
+    verifiers: Answers<(u64, Option<String>)>,
+    consents: Answers<Consent>,
     /// Counts commits with DDL.
     definitions: AtomicU64,
 }
@@ -67,7 +76,20 @@ impl Logins {
     }
 }
 
-fn remembered<T>(all: &Mutex<HashMap<u64, Remembered<T>>>, key: u64) -> Remembered<T> {
+impl Pools {
+    /// Lets the server decide the next logins of a role, because it has just refused one.
+    pub(super) fn forget_logins(&self, role: &str) {
+        let (role, logins) = (self.hasher.hash_one(role), &self.logins);
+        logins.methods.lock().retain(|(other, _), _| *other != role);
+        logins.consents.lock().retain(|(other, _), _| *other != role);
+    }
+}
+
+pub(in super::super) const fn is_pooled_process(id: u32) -> bool {
+    id & POOLED_PROCESS != 0
+}
+
+fn remembered<T>(all: &Answers<T>, key: (u64, u64)) -> Remembered<T> {
     let mut all = all.lock();
     if all.len() % MOST == MOST - 1 {
         all.retain(|_, answer| Arc::strong_count(answer) > 1);
@@ -80,7 +102,7 @@ pub(in super::super) fn welcome(mut said: &[u8], startup: &Startup) -> std::io::
     let (mut out, mut told) = (BytesMut::new(), Greeting::default());
     let mut key = [nonce()?, nonce()?].concat();
     // A positive number that is the ID of no process.
-    key[0] = key[0] & 0x3f | 0x40;
+    key[0] = key[0] & 0x3f | POOLED_PROCESS.to_be_bytes()[0];
     let printable = |byte| if (b' '..=b'~').contains(&byte) { byte } else { b'?' };
     let name: Vec<u8> = startup.application().bytes().map(printable).collect();
     while let Ok(Some(message)) = Message::first(said, said.len()) {
@@ -117,15 +139,12 @@ impl ConnectionCx {
             found.0.endpoints[found.1].state.id,
             startup.anonymous().packet().to_vec(),
         );
-        let method = remembered(
-            &pools.logins.methods,
-            pools.hasher.hash_one((packet.0, startup.shared().packet())),
-        );
-        let asking = Box::pin(self.ask_before_login(&method, (&found.0, found.1), caller));
+        let role = startup.user();
+        let role_hash = pools.hasher.hash_one(&*role);
+        let asking = Box::pin(self.ask_before_login(&pools, (&found.0, found.1), caller));
         let Ok(Some((code, before, secret))) = while_tied(found.2.as_deref_mut(), asking).await else {
             return Ok(None);
         };
-        let role = startup.user();
         let exchange = async {
             caller
                 .client
@@ -163,7 +182,10 @@ impl ConnectionCx {
         let is_named = !startup.application().is_empty();
         let consent = remembered(
             &pools.logins.consents,
-            pools.hasher.hash_one((&packet, is_named, code, proved)),
+            (
+                role_hash,
+                pools.hasher.hash_one((&packet, is_named, code, proved)),
+            ),
         );
         let (asked, definitions) = (
             self.worker.tools.wheel.now(),
@@ -242,15 +264,31 @@ impl ConnectionCx {
     /// The server's method with the messages before it, and what the client has to know, if the proxy is to check that.
     async fn ask_before_login(
         &self,
-        method: &Remembered<(u32, Bytes)>,
+        pools: &Pools,
         (cluster, index): (&Cluster, usize),
         caller: &SessionCaller<'_>,
     ) -> Option<(u32, Bytes, Option<Secret>)> {
+        let (role, wheel) = (caller.startup.user(), &self.worker.tools.wheel);
+        let (role_hash, endpoint) = (pools.hasher.hash_one(&*role), cluster.endpoints[index].state.id);
+        let packet = pools
+            .hasher
+            .hash_one((endpoint, caller.startup.shared().packet()));
+        let method = remembered(&pools.logins.methods, (role_hash, packet));
         let asking = async {
-            let (mut method, now) = (method.lock().await, self.worker.tools.wheel.now());
-            if method.as_ref().is_none_or(|(at, _)| now.since(*at) >= METHOD)
-                && let Some(mut login) = self.begin_aside(cluster, index, caller.startup).await
+            let (mut method, now) = (method.lock().await, wheel.now());
+            if method.as_ref().is_some_and(|(at, _)| now.since(*at) < METHOD) {
+                return method.clone();
+            }
+            let begun = match cluster.connect_aside(index, wheel, self.worker.id).await {
+                Ok(io) => Login::begin(io, caller.startup).await,
+                Err(_) => return method.clone(),
+            };
+            if matches!(&begun, Err(LoginError::Refused(error)) if frame::field(error, b'C') != TOO_MANY_CONNECTIONS)
             {
+                pools.forget_logins(&role);
+                *method = None;
+            }
+            if let Ok(mut login) = begun {
                 let can_repeat = matches!(login.request.0, ACCEPTED | CLEARTEXT | MD5) || login.offers(SCRAM);
                 *method = can_repeat.then(|| (now, (login.request.0, login.said.split().freeze())));
                 // A server that waits for a password expects a client without one to leave silently.
@@ -260,7 +298,7 @@ impl ConnectionCx {
             }
             method.clone()
         };
-        let (role, (_, (code, before))) = (caller.startup.user(), timeout(BRIEF, asking).await.ok()??);
+        let (_, (code, before)) = timeout(BRIEF, asking).await.ok()??;
         let secret = match (code, &caller.written) {
             (CLEARTEXT, _) => None,
             (ACCEPTED, _) if self.trusts_client(cluster) => None,
@@ -269,9 +307,21 @@ impl ConnectionCx {
                 md5_digits(password, &role)
             )))),
             (_, Some(password)) => Some(Secret::Password(password.clone())),
-            _ => Some(Secret::Stored(Some(
-                cluster.postgres_verifier(index, &role).await.ok()??,
-            ))),
+            _ => {
+                let (asked, definitions) = (wheel.recent(), pools.logins.definitions.load(Ordering::Acquire));
+                let known = remembered(&pools.logins.verifiers, (role_hash, endpoint));
+                let mut known = known.lock().await;
+                known.take_if(|(at, (then, _))| asked.since(*at) >= VERIFIER || *then < definitions);
+                if known.is_none() {
+                    let began = wheel.now();
+                    *known = Some((
+                        began,
+                        (definitions, cluster.postgres_verifier(index, &role).await.ok()?),
+                    ));
+                }
+                let (_, (_, verifier)) = known.as_ref()?;
+                Some(Secret::Stored(Some(verifier.clone()?)))
+            }
         };
         Some((code, before, secret))
     }
@@ -320,7 +370,7 @@ impl ConnectionCx {
             return Ok((Server::new(found, Source::Pool(place)), said));
         }
         loop {
-            let granted = poll_fn(|task| place.poll_grant(None, since, self.worker.id, task));
+            let granted = poll_fn(|task| place.poll_grant((None, None), since, self.worker.id, task));
             if is_known && timeout(PATIENCE, granted).await.is_err() {
                 place.leave();
             }

@@ -2,14 +2,19 @@
 //!
 //! A session stays tied to its member, as without a pool. Only its connection there comes and goes.
 
+mod ahead;
+mod console;
 mod login;
 mod place;
 mod session;
 mod spares;
+mod statistics;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::hash::RandomState;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -22,20 +27,23 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-pub(super) use self::login::welcome;
+pub(super) use self::login::{is_pooled_process, welcome};
 pub(super) use self::place::Place;
 pub(super) use self::session::{Pooling, Turn};
 use self::spares::Spares;
+use self::statistics::{AllStatistics, Statistics};
+use self::upkeep::{LoginRequests, Upkeep};
 use super::caller::SessionCaller;
 use super::member::{Found, Server, Source};
 use super::server::Login;
 use super::{Socket, TOO_MANY_CONNECTIONS, is_limit};
+use crate::Worker;
 use crate::tcp::{Connected, ConnectionCx};
 use bellwether_cluster::pool::Held;
+use bellwether_cluster::postgres::Survey;
 use bellwether_cluster::{Cluster, ClusterSeat};
 use bellwether_net::IdleState;
-use bellwether_net::wheel::Wheel;
-use bellwether_snapshot::postgres::PoolSettings;
+use bellwether_snapshot::postgres::{PoolLimits, PoolSettings};
 use bellwether_telemetry::WorkerId;
 
 const SWEEP: Duration = Duration::from_millis(250);
@@ -48,8 +56,6 @@ const RECONNECT: Duration = Duration::from_millis(100);
 const HEADROOM: i64 = 5;
 /// Logins that may run beside a full pool at once, only to find out whether the server accepts a client.
 const TRIAL_LOGINS: usize = 2;
-/// Time over which a pool's logins are compared with its new sessions.
-const LOGIN_WINDOW: Duration = Duration::from_secs(10);
 
 const FULL: Report = Report::fixed(
     "53300",
@@ -62,16 +68,26 @@ fn time(now: Moment) -> Duration {
     now.since(Moment::ZERO)
 }
 
+/// What others can see of a connection, also while a session has it. Ordering: Relaxed; lone values.
+pub(super) struct Facts {
+    pub(super) process: u32,
+    opened: Moment,
+    is_anonymous: bool,
+    is_lent: AtomicBool,
+    /// When it was last lent or given back, in nanoseconds.
+    since: AtomicU64,
+    /// It has reached its lifetime, and is closed as soon as no session needs it.
+    is_retired: AtomicBool,
+}
+
 /// A connection of a pool.
 pub(super) struct Pooled {
     pub(super) socket: Socket,
     /// Its session has this while it has the connection.
     backend: Backend,
-    is_anonymous: bool,
     /// Hashes of its startup packet, and of all that makes logins differ; none until a session has had it.
     kind: Option<(u64, u64)>,
-    pub(super) process: u32,
-    pub(super) opened: Moment,
+    pub(super) facts: Arc<Facts>,
     /// The one whose runtime gets the events of the socket.
     worker: WorkerId,
     held: Held,
@@ -113,11 +129,25 @@ struct SharedPool {
     outside: AtomicUsize,
     /// Times that a session has given up a connection which it would rather have kept.
     demands: AtomicU32,
+    /// The number of times that sessions may still be pinned in vain after the pool's last call of `currval`.
+    recalls: AtomicU32,
     spares: Mutex<Spares>,
+    connections: Mutex<Vec<Weak<Facts>>>,
+    login_requests: LoginRequests,
+    statistics: Arc<Statistics>,
     trial_logins: Arc<Semaphore>,
-    /// Connections that were opened and sessions that have joined in the current [`LOGIN_WINDOW`].
+    /// Connections that were opened and sessions that have joined since its upkeep has last reset these counts.
     logins: AtomicUsize,
     joins: AtomicUsize,
+}
+
+impl SharedPool {
+    /// Its open connections, including those of pinned sessions.
+    fn connections(&self) -> Vec<Arc<Facts>> {
+        let mut all = self.connections.lock();
+        all.retain(|facts| facts.strong_count() > 0);
+        all.iter().filter_map(Weak::upgrade).collect()
+    }
 }
 
 /// What the sessions of one cluster share. Ordering: Relaxed; lone values.
@@ -125,6 +155,9 @@ struct SharedPool {
 struct Pools {
     all: Mutex<BTreeMap<PoolKey, Weak<SharedPool>>>,
     logins: login::Logins,
+    statistics: AllStatistics,
+    /// The last survey of the primary, with the time at which it was made.
+    survey: tokio::sync::Mutex<Option<(Moment, Option<Arc<Survey>>)>>,
     places: AtomicU64,
     /// Held from counting the server's free connections until one of them has been taken.
     headroom: tokio::sync::Mutex<()>,
@@ -137,52 +170,31 @@ impl Pools {
         cluster.postgres_pools()
     }
 
-    fn join(self: &Arc<Self>, key: PoolKey, size: usize, wheel: &Wheel) -> Arc<SharedPool> {
+    fn join(self: &Arc<Self>, key: PoolKey, size: usize, worker: &Rc<Worker>) -> Arc<SharedPool> {
         let mut all = self.all.lock();
         all.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let pool = Arc::new(SharedPool {
+                statistics: self
+                    .statistics
+                    .of(&key.listener, &key.database, worker.tools.wheel.recent()),
                 key,
                 state: Mutex::new(Pool::new(size)),
                 outside: 0.into(),
                 demands: 0.into(),
+                recalls: 0.into(),
                 spares: Mutex::default(),
+                connections: Mutex::default(),
+                login_requests: LoginRequests::default(),
                 trial_logins: Arc::new(Semaphore::new(TRIAL_LOGINS)),
                 logins: 0.into(),
                 joins: 0.into(),
             });
             all.insert(pool.key.clone(), Arc::downgrade(&pool));
-            tokio::task::spawn_local(Arc::clone(self).sweep(Arc::clone(&pool), wheel.clone()));
+            tokio::task::spawn_local(
+                Upkeep::new(Arc::clone(self), Arc::clone(&pool), Rc::clone(worker)).run(),
+            );
             pool
         })
-    }
-
-    /// Runs for as long as the pool has a session or a connection.
-    async fn sweep(self: Arc<Self>, pool: Arc<SharedPool>, wheel: Wheel) {
-        let mut window = wheel.now();
-        loop {
-            wheel.sleep_until(wheel.now().plus(SWEEP)).await;
-            if wheel.recent().since(window) >= LOGIN_WINDOW {
-                window = wheel.recent();
-                pool.logins.store(0, Relaxed);
-                pool.joins.store(0, Relaxed);
-            }
-            std::iter::from_fn(|| pool.spares.lock().take_expired(wheel.recent()))
-                .for_each(|spare| spare.terminate());
-            let sessions = Arc::strong_count(&pool) - 1;
-            let closed = pool
-                .state
-                .lock()
-                .sweep(time(wheel.now()), sessions, |free| free.is_quiet());
-            closed.into_iter().for_each(|free| free.terminate());
-            let mut all = self.all.lock();
-            if Arc::strong_count(&pool) == 1
-                && pool.state.lock().count() == 0
-                && pool.spares.lock().is_empty()
-            {
-                all.remove(&pool.key);
-                return;
-            }
-        }
     }
 
     /// The pool that has to give up a connection, because the member has no room for one more of `needy`.
@@ -275,12 +287,17 @@ impl ConnectionCx {
             database: startup.database(),
         };
         let pools = Pools::of(cluster);
-        Place::new(pools.join(key, self.pool_size(), &self.worker.tools.wheel), pools)
+        Place::new(pools.join(key, self.pool_size(), &self.worker), pools)
     }
 
     /// After a reload without `pool`, every session keeps its own connection.
     pub(super) fn pool_size(&self) -> usize {
-        self.pool_settings().map_or(usize::MAX, |pool| pool.size)
+        self.pool_limits().map_or(usize::MAX, |limits| limits.size)
+    }
+
+    fn pool_limits(&self) -> Option<PoolLimits> {
+        let [role, database] = self.login.as_deref()?;
+        self.listener.postgres_of(&self.tcp)?.pool_limits(role, database)
     }
 
     pub(super) fn pooled(&self, login: Login, connected: Connected, startup: &Startup) -> Box<Pooled> {
@@ -291,13 +308,19 @@ impl ConnectionCx {
             _seat: seat,
             ..
         } = connected;
+        let opened = self.worker.tools.wheel.now();
         Box::new(Pooled {
             socket: login.socket,
-            process: login.greeting.process(),
+            facts: Arc::new(Facts {
+                process: login.greeting.process(),
+                opened,
+                is_anonymous,
+                is_lent: true.into(),
+                since: opened.as_nanos().into(),
+                is_retired: false.into(),
+            }),
             backend: Backend::new(login.greeting, is_anonymous),
-            is_anonymous,
             kind: None,
-            opened: self.worker.tools.wheel.now(),
             worker: self.worker.id,
             held: held.for_all_workers(),
             _seats: [seat, attempt.take_seat()],
@@ -347,7 +370,13 @@ impl ConnectionCx {
             Ok((Err(error), _)) if frame::field(&error, b'C') == TOO_MANY_CONNECTIONS => {
                 Err(Unopened::Full(error))
             }
-            Ok((Err(error), _)) => Err(Unopened::Refused(error)),
+            Ok((Err(error), _)) => {
+                // A session's outdated password says nothing about the logins of others.
+                if frame::field(&error, b'C') != b"28P01" {
+                    pools.forget_logins(&caller.startup.user());
+                }
+                Err(Unopened::Refused(error))
+            }
             Err(reason) if is_limit(reason) => Err(Unopened::Full(Bytes::new())),
             Err(reason) => Err(Unopened::Unreachable(reason)),
         }

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bellwether_core::Moment;
-use bellwether_postgres::{Backend, Grant, Wish};
+use bellwether_postgres::{Affinity, Backend, Grant, Wish};
 
 use super::{BACK_OFF, Pooled, Pools, SharedPool, time};
 use bellwether_telemetry::{PostgresLoan, WorkerId};
@@ -26,8 +26,8 @@ enum State {
 }
 
 pub(in super::super) struct Place {
-    pools: Arc<Pools>,
-    pool: Arc<SharedPool>,
+    pub(super) pools: Arc<Pools>,
+    pub(super) pool: Arc<SharedPool>,
     id: u64,
     state: State,
     pub(in super::super) connection: Option<Box<Pooled>>,
@@ -59,12 +59,16 @@ impl Place {
     /// Waits for a connection of one of these kinds, or for the room to open one. A login has no kinds.
     pub(super) fn poll_grant(
         &mut self,
-        kinds: Option<[u64; 2]>,
+        (kinds, schemas): (Option<[u64; 2]>, Option<u64>),
         since: Moment,
         worker: WorkerId,
         task: &Context<'_>,
     ) -> Poll<PostgresLoan> {
         let wish = kinds.map_or(Wish::login(self.id), |kinds| Wish::transaction(self.id, kinds));
+        let wish = wish.preferring(Affinity {
+            worker: worker.index(),
+            schemas,
+        });
         let grant = match self.state {
             State::Away => self.pool.state.lock().ask(wish, time(since), task.waker()),
             State::Waiting => self.pool.state.lock().fetch_for(wish),
@@ -109,6 +113,11 @@ impl Place {
         Poll::Ready(loan)
     }
 
+    /// Goes to the head of the queue. A session that `has_waited` there may open a connection beyond the size.
+    pub(super) fn hurry(&self, has_waited: bool) {
+        self.pool.state.lock().hurry(self.id, has_waited);
+    }
+
     /// Closes the connection in whose place another is to be opened.
     pub(super) async fn close(&mut self) {
         if let Some(replaced) = self.replaced.take() {
@@ -118,8 +127,10 @@ impl Place {
 
     /// Takes a new connection, for which it need not have got room.
     pub(super) fn opened(&mut self, pooled: Box<Pooled>) {
+        self.pool.connections.lock().push(Arc::downgrade(&pooled.facts));
+        self.pool.login_requests.succeeded(pooled.facts.opened);
         match self.state {
-            State::Counted => self.pool.state.lock().grow(time(pooled.opened)),
+            State::Counted => self.pool.state.lock().grow(time(pooled.facts.opened)),
             _ => self.step_outside(),
         }
         self.connection = Some(pooled);
@@ -220,9 +231,37 @@ impl Place {
         }
     }
 
+    /// Takes note that a session has called `currval` outside the transaction of its insert.
+    pub(in super::super) fn note_recall(&self) {
+        self.pool.recalls.store(OFTEN, Relaxed);
+    }
+
+    /// True if that has happened lately, so that it is worth pinning a session after an insert.
+    pub(super) fn expects_recall(&self) -> bool {
+        self.pool.recalls.load(Relaxed) > 0
+    }
+
+    /// Counts a session that was pinned for that.
+    pub(super) fn count_pin_for_recall(&self) {
+        _ = self
+            .pool
+            .recalls
+            .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
+    }
+
     pub(super) fn give(&mut self, backend: Backend, now: Moment) {
         let Some(mut pooled) = self.connection.take() else {
             return;
+        };
+        if pooled.facts.is_retired.load(Relaxed) {
+            pooled.terminate();
+            return self.leave();
+        }
+        pooled.facts.is_lent.store(false, Relaxed);
+        pooled.facts.since.store(now.as_nanos(), Relaxed);
+        let affinity = Affinity {
+            worker: pooled.worker.index(),
+            schemas: backend.types(),
         };
         let kind = pooled
             .kind
@@ -235,7 +274,7 @@ impl Place {
             self.pool.outside.fetch_sub(1, Relaxed);
             pool.admit();
         }
-        let surplus = pool.give(self.id, pooled, kind, time(now));
+        let surplus = pool.give_with(self.id, pooled, (kind, affinity), time(now));
         let is_kept = was_outside && !pool.is_capped();
         drop(pool);
         match surplus {

@@ -3,6 +3,7 @@
 use std::future::poll_fn;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -10,10 +11,11 @@ use bellwether_core::group::Set;
 use bellwether_core::status::PostgresTrouble;
 use bellwether_core::{Moment, Reason};
 use bellwether_postgres::startup::Startup;
-use bellwether_postgres::{Bond, Conditions, Demand, Offer, Report, Role, Session, Step};
+use bellwether_postgres::{Bond, Conditions, Demand, Offer, Recall, Report, Role, Session, Step};
 use tokio::time::timeout;
 
-use super::{BACK_OFF, FULL, Place, Pools, Unopened};
+use super::statistics::Meter;
+use super::{BACK_OFF, FULL, Place, Pooled, Pools, Unopened};
 use crate::tcp::ConnectionCx;
 use crate::tcp::postgres::caller::SessionCaller;
 use crate::tcp::postgres::driver::Driver;
@@ -26,6 +28,10 @@ use bellwether_telemetry::{PostgresBond, PostgresLoan, WorkerId};
 
 /// Longest wait of a read for a connection to its replica. Then the primary answers.
 const REPLICA_WAIT: Duration = Duration::from_millis(100);
+/// Time after which a statement that cancels another gets a connection beyond the pool's size.
+const SIGNAL_WAIT: Duration = Duration::from_millis(100);
+/// Interval at which a session that is pinned for a moment looks whether it still has to be.
+const LOOK_AGAIN: Duration = Duration::from_millis(20);
 /// A wait that `status` reports.
 pub(super) const LONG: Duration = Duration::from_secs(1);
 /// Bound sessions that are no problem even for a small pool, such as those that listen.
@@ -51,6 +57,7 @@ pub(in super::super) struct Pooling {
     bond: Option<PostgresBond>,
     /// Others wait, so a pipeline has to come to an end.
     pub(in super::super) is_overdue: bool,
+    pub(in super::super) meter: Meter,
     timer: Timer,
     /// Whose gauges count it.
     counted: (Arc<Tcp>, WorkerId),
@@ -69,13 +76,8 @@ pub(in super::super) enum Turn {
 }
 
 impl Pooling {
-    pub(in super::super) fn new(
-        cx: &ConnectionCx,
-        cluster: &Cluster,
-        startup: &Startup,
-        era: u64,
-    ) -> Box<Self> {
-        let (pools, anonymous) = (Pools::of(cluster), startup.anonymous());
+    pub(in super::super) fn new(cx: &ConnectionCx, place: &Place, startup: &Startup, era: u64) -> Box<Self> {
+        let (pools, anonymous) = (Arc::clone(&place.pools), startup.anonymous());
         Box::new(Self {
             packets: [(anonymous, &*startup.application()), (startup.shared(), "")]
                 .map(|(startup, name)| pools.hasher.hash_one((startup.packet(), name))),
@@ -87,18 +89,28 @@ impl Pooling {
             unreachable_since: None,
             bond: None,
             is_overdue: false,
+            meter: Meter::new(Arc::clone(&place.pool.statistics), cx.worker.id),
             timer: cx.worker.tools.wheel.timer(),
             counted: (Arc::clone(&cx.tcp), cx.worker.id),
         })
     }
 
-    /// Connections of the same kind would get the same from a login.
-    fn kinds(&self, role: Role, cluster: &Cluster, session: &Session) -> [u64; 2] {
-        [
+    /// The kinds of connection that would get the same from a login as this session, and the schemas that it prefers.
+    fn kinds(&self, role: Role, cluster: &Cluster, session: &Session) -> (Option<[u64; 2]>, Option<u64>) {
+        let kinds = [
             self.packets[0],
             self.packets[usize::from(!session.needs_own_login())],
         ]
-        .map(|packet| packet ^ self.circumstances(role, cluster))
+        .map(|packet| packet ^ self.circumstances(role, cluster));
+        (Some(kinds), session.schemas())
+    }
+
+    /// Gives a new connection the kind of this session's login.
+    pub(super) fn classify(&self, pooled: &mut Pooled, role: Role, cluster: &Cluster) {
+        let packet = self.packets[usize::from(pooled.facts.is_anonymous)];
+        pooled
+            .kind
+            .get_or_insert((packet, packet ^ self.circumstances(role, cluster)));
     }
 
     /// A hash of what makes logins with the same packet differ.
@@ -208,7 +220,7 @@ impl Driver {
             pooling.begin_wait(now),
             pooling.kinds(Role::Primary, &self.cluster, &self.session),
         );
-        match place.poll_grant(Some(kinds), since, self.cx.worker.id, task) {
+        match place.poll_grant(kinds, since, self.cx.worker.id, task) {
             Poll::Ready(PostgresLoan::Opened) => Turn::Open,
             Poll::Ready(loan) => {
                 self.borrow(Role::Primary, loan);
@@ -216,11 +228,16 @@ impl Driver {
             }
             Poll::Pending if now.since(since) < pooling.wait => {
                 let (waited, (loaded, _)) = (now.since(since), self.catalog.get(now));
-                let conditions = Conditions::new(&loaded.catalog);
+                let mut conditions = Conditions::new(&loaded.catalog);
+                conditions.now = super::time(now);
                 if self.session.deallocate_here(&conditions) {
                     return Turn::Again;
                 }
-                let deferred = self.session.defer_parse(waited, &conditions);
+                let mut deferred = self.session.defer_parse(waited, &conditions);
+                if deferred.is_none() && self.session.waits_to_signal(&conditions) {
+                    place.hurry(waited >= SIGNAL_WAIT);
+                    deferred = SIGNAL_WAIT.checked_sub(waited).filter(|left| !left.is_zero());
+                }
                 match deferred.unwrap_or(Duration::MAX).min(pooling.wait - waited) {
                     Duration::ZERO => return Turn::Again,
                     left if left <= 2 * LONG => pooling.wake_at(now.plus(left), task),
@@ -270,22 +287,28 @@ impl Driver {
             if self.session.client().output().is_empty() {
                 demand.idle = now.since(self.used);
             }
-            demand.recalls = self.role.recalls();
+            demand.recalls = place.expects_recall().then_some(Recall::Usual);
             demand.patience = place.patience();
             demand.is_rare = place.is_rarely_short();
             offer = self.session.offer(role, Some(demand));
-            if matches!(offer, Offer::Now | Offer::AfterInspection) {
-                place.count_demand();
+            match offer {
+                Offer::Now | Offer::AfterInspection => place.count_demand(),
+                Offer::Bound(Bond::Sequence) if pooling.bond.is_none() => place.count_pin_for_recall(),
+                _ => {}
             }
         }
         match offer {
             Offer::Now => place.give(self.session.lend(role)?, now),
-            Offer::Soon => {
-                self.catalog.refresh(&self.cluster, pooling.timer.wheel());
-                pooling.wake_at(now.plus(Duration::from_millis(1)), task);
-            }
+            Offer::Soon => pooling.wake_at(now.plus(Duration::from_millis(1)), task),
             Offer::Bound(_) if place.is_wanted(task) => place.step_outside(),
             _ => {}
+        }
+        if offer == Offer::Bound(Bond::Unknown)
+            && self.session.awaits_catalog()
+            && !self.catalog.get(now).0.has_failed()
+        {
+            self.catalog.refresh(&self.cluster, pooling.timer.wheel());
+            pooling.wake_at(now.plus(LOOK_AGAIN), task);
         }
         match offer {
             Offer::Bound(bond) => pooling.set_bond(Some(label(bond))),
@@ -300,11 +323,20 @@ impl Driver {
 
     /// Gives the session the connection that its place has got.
     pub(in super::super) fn borrow(&mut self, role: Role, loan: PostgresLoan) -> Option<()> {
-        let circumstances = self.pooling.as_ref()?.circumstances(role, &self.cluster);
-        let (pooling, place) = self.pooled(role)?;
+        let server = if role == Role::Primary {
+            &mut self.primary
+        } else {
+            &mut self.replica
+        };
+        let (pooling, place) = self.pooling.as_deref_mut().zip(server.as_mut()?.place())?;
         let pooled = place.connection.as_mut()?;
-        let packet = pooling.packets[usize::from(pooled.is_anonymous)];
-        pooled.kind.get_or_insert((packet, packet ^ circumstances));
+        pooling.classify(pooled, role, &self.cluster);
+        pooled.facts.is_lent.store(true, Relaxed);
+        pooled
+            .facts
+            .since
+            .store(pooling.timer.wheel().recent().as_nanos(), Relaxed);
+        pooling.meter.count_loan();
         pooling.end_wait(Some(loan));
         let backend = std::mem::take(&mut pooled.backend);
         self.session.borrow(role, backend, loan == PostgresLoan::Own);
@@ -378,7 +410,7 @@ impl Driver {
             );
             let (pooling, place) = self.pooled(Role::Replica)?;
             let now = pooling.timer.wheel().recent();
-            let granted = poll_fn(|task| place.poll_grant(Some(kinds), now, worker, task));
+            let granted = poll_fn(|task| place.poll_grant(kinds, now, worker, task));
             let Ok(loan) = timeout(REPLICA_WAIT.min(pooling.wait), granted).await else {
                 place.leave();
                 return None;
@@ -389,7 +421,7 @@ impl Driver {
             }
             self.borrow(Role::Replica, loan);
         }
-        Some(self.pooled(Role::Replica)?.1.connection.as_ref()?.opened)
+        Some(self.pooled(Role::Replica)?.1.connection.as_ref()?.facts.opened)
     }
 
     async fn open_pooled_replica(&mut self, among: &Set) -> Option<()> {

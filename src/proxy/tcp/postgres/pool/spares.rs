@@ -30,6 +30,7 @@ impl Spares {
         self.0.pop_back().map(|(pooled, _)| pooled)
     }
 
+    /// One that has not been needed by this time.
     pub(super) fn take_expired(&mut self, now: Moment) -> Option<Box<Pooled>> {
         self.0
             .pop_front_if(|(_, until)| now >= *until)
