@@ -163,6 +163,9 @@ impl Pool {
                 if was_offered_http2 {
                     guard.set_streams(1);
                 }
+                if self.shared.is_for_one_address() {
+                    self.trim_soon();
+                }
                 PooledConnection::Http1(connection, PoolTicket::new(self, guard))
             }
             Opened::Http2(connection) => {

@@ -221,6 +221,8 @@ impl PoolTicket {
     #[inline]
     pub(crate) fn record_response(&mut self, answer: Result<&ReceivedHead, &ExchangeError>) {
         if self.guard.is_unanswered() {
+            let now = self.pool.owner.tools.wheel.recent();
+            self.guard.endpoint.connections.unanswered.record_response(now);
             self.guard.end_unanswered();
             self.guard.endpoint.http2.record_http1(answer);
         }

@@ -138,6 +138,11 @@ impl SharedPool {
             .cloned()
     }
 
+    /// True if only one client can use it, and no login would end with its connections.
+    pub(super) const fn is_for_one_address(&self) -> bool {
+        self.key.0.is_none() && self.key.1.client.is_some()
+    }
+
     fn close_one_idle(&self) -> bool {
         let ever = Moment::from_nanos(u64::MAX);
         let close_one = |list: &Arc<IdleList>| list.with(|idle| exclusive::close_idle(idle, 1, ever)) > 0;

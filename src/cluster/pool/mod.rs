@@ -9,6 +9,7 @@
 //! Invariant: every connection is counted at its endpoint exactly as long as it exists, by a guard.
 
 mod checkout;
+mod clients;
 mod count;
 mod exclusive;
 mod limit;
@@ -28,6 +29,8 @@ use bellwether_core::Moment;
 use bellwether_core::shed::IDLE_ENOUGH;
 
 use self::checkout::Opening;
+#[doc(hidden)]
+pub use self::clients::ClientConnection;
 pub(super) use self::count::EndpointConnections;
 use self::count::OpenConnection;
 use self::exclusive::IdleList;
@@ -71,6 +74,8 @@ impl Drop for PrivatePools {
 struct PoolsState {
     /// A tree, because comparing a few numbers is much cheaper than a hash that resists chosen keys.
     pools: RefCell<BTreeMap<PoolKey, Rc<Pool>>>,
+    /// The number of open connections of each client that has pools of its own.
+    clients: RefCell<BTreeMap<ClientKey, usize>>,
     tools: Toolbox,
     worker: WorkerId,
     sweeping: Cell<bool>,
@@ -81,17 +86,20 @@ struct PoolsState {
 /// Key of a pool: the endpoint, and the way in which connections to it are made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct PoolKey {
-    endpoint: u64,
-    transport: u64,
     /// Source and destination of the client's connection, where the PROXY protocol announces them: the endpoint applies them to
     /// every request on the connection. An application behind a sidecar does the same with the address that the connection is from.
-    client: Option<(SocketAddr, SocketAddr)>,
+    /// It comes first, so that the pools of one client are neighbours.
+    client: Option<ClientKey>,
+    endpoint: u64,
+    transport: u64,
     speaks: Speaks,
     sharing: Sharing,
 }
 
+type ClientKey = (SocketAddr, SocketAddr);
+
 /// What an endpoint learns about a client from its connection.
-fn client_key(cluster: &Cluster, peer: &PeerInfo) -> Option<(SocketAddr, SocketAddr)> {
+fn client_key(cluster: &Cluster, peer: &PeerInfo) -> Option<ClientKey> {
     if cluster.settings.proxy_protocol.is_some() {
         return Some((peer.client()?, peer.destination()?));
     }
@@ -237,6 +245,7 @@ impl Pools {
     fn empty(tools: Toolbox, worker: WorkerId, login: Option<u64>) -> Self {
         let inner = PoolsState {
             pools: RefCell::default(),
+            clients: RefCell::default(),
             tools,
             worker,
             sweeping: Cell::new(false),

@@ -4,6 +4,9 @@
 //! connection holds a process, while new ones wait in the accept queue. So only [`KEPT`] of an endpoint stay until their timeout.
 //! The surplus is closed after [`LINGER`], and at once to make way for each new connection that has had no response. A server
 //! may have fewer processes than that, so any idle connection makes way once new ones have been passed over for unusually long.
+//!
+//! Where each client has a pool of its own, the idle connection that holds the process is another client's. A calling sidecar keeps
+//! its connections after its application has closed its own, so those can be many, and they make way across pools.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -14,6 +17,7 @@ use bellwether_core::Moment;
 use bellwether_core::blame::FIRST_LOOK;
 use parking_lot::Mutex;
 
+use super::limit::{SharedPool, close_one_idle};
 use super::{OpenConnection, Pool};
 
 /// Well below the 150 processes that Apache has by default.
@@ -36,6 +40,10 @@ struct Counts {
     /// The start of those for which no idle connection has been closed, the oldest first. One each is enough, so a slow response
     /// does not empty the pool.
     unaided: VecDeque<Moment>,
+    /// The times at which another client's connection made way for one of the rest, the oldest first.
+    aided: VecDeque<Moment>,
+    /// How long the last response took, without its wait for such aid. With that wait, each delay would excuse a longer one.
+    usual: Duration,
 }
 
 impl Unanswered {
@@ -51,9 +59,38 @@ impl Unanswered {
     pub(super) fn remove(&self) {
         self.change(|counts| {
             counts.all -= 1;
+            counts.aided.pop_front();
             // A server accepts its connections in order.
             if counts.unaided.len() > counts.all {
                 counts.unaided.pop_front();
+            }
+        });
+    }
+
+    /// Notes that the oldest of these connections has got its response.
+    #[cold]
+    pub(super) fn record_response(&self, now: Moment) {
+        self.change(|counts| {
+            if let Some(since) = counts.aided.front().or(counts.unaided.front()) {
+                counts.usual = now.since(*since);
+            }
+        });
+    }
+
+    /// True if the oldest unaided connection has waited unusually long.
+    fn is_overdue(&self, now: Moment) -> bool {
+        let counts = self.counts.lock();
+        let patience = PAUSE.max(2 * counts.usual);
+        counts
+            .unaided
+            .front()
+            .is_some_and(|since| now.since(*since) >= patience)
+    }
+
+    fn record_aid(&self, now: Moment) {
+        self.change(|counts| {
+            if counts.unaided.pop_front().is_some() {
+                counts.aided.push_back(now);
             }
         });
     }
@@ -119,12 +156,30 @@ impl Pool {
         idle < PAUSE || guard.keep(KEPT) || (idle < LINGER && !unanswered.make_way(Moment::FAR_FUTURE))
     }
 
+    /// Closes an idle connection of any client for each new one that is overdue. True if more can become overdue.
+    fn make_way_among_clients(&self, now: Moment) -> bool {
+        let unanswered = &self.endpoint.connections.unanswered;
+        while unanswered.is_overdue(now) {
+            if !close_one_idle(&self.endpoint, SharedPool::is_for_one_address) {
+                // The next sweep starts the trimming again.
+                return false;
+            }
+            unanswered.record_aid(now);
+        }
+        unanswered.is_any_unaided()
+    }
+
     /// Closes the surplus that is due. True if more can become due.
     fn trim(&self, now: Moment) -> bool {
         let unanswered = &self.endpoint.connections.unanswered;
         // A connection that is idle has been served, while one that was opened this long ago has not.
         let overdue = now.minus(FIRST_LOOK.max(2 * self.endpoint.load.last_good()));
         let has_surplus = self.may_have_surplus();
+        // Only a pool that is opening a connection looks at the others, so that a thousand idle ones do not.
+        let is_opening = self.shared.is_for_one_address() && self.idle.len() == 0;
+        if is_opening {
+            return self.make_way_among_clients(now);
+        }
         self.idle.with(|idle| {
             idle.retain_mut(|entry| {
                 !unanswered.make_way(overdue)

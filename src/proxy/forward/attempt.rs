@@ -31,6 +31,7 @@ use bellwether_message::forwarded::Trust;
 use bellwether_message::grpc::GrpcCode;
 use bellwether_message::replay::ContentFailure;
 use bellwether_message::{fail, hygiene};
+use bellwether_net::PeerInfo;
 use bellwether_net::wheel::Timer;
 use bellwether_telemetry::{CloseReason, UpstreamFailure};
 use bellwether_wire::{BodyError, Early, ExchangeError, ReceivedHead, ResponseParts, boxed};
@@ -298,6 +299,16 @@ fn is_measured(cx: &RequestCx, request: &UpstreamRequest<'_>) -> bool {
     request.upgrade.is_none() && cx.route().is_some_and(|route| route.timeout.is_some())
 }
 
+/// The client, if connections to this endpoint show its address. They then last no longer than its own.
+#[inline]
+fn shown_client<'a>(cx: &'a RequestCx, cluster: &Cluster, index: usize) -> Option<&'a Rc<PeerInfo>> {
+    if !cx.view.shows_client(&cx.peer, cluster, index) {
+        return None;
+    }
+    cx.view.logins.client.uses(&cx.worker.pools, cluster, &cx.peer);
+    Some(&cx.peer)
+}
+
 /// An open connection, if the request may use any.
 #[inline]
 fn idle_connection(
@@ -310,10 +321,7 @@ fn idle_connection(
     if freshness == Freshness::Fresh || call.request.upgrade.is_some() {
         return None;
     }
-    let client = cx
-        .view
-        .shows_client(&cx.peer, call.cluster, index)
-        .then(|| &*cx.peer);
+    let client = shown_client(cx, call.cluster, index).map(|peer| &**peer);
     match prefers_http2(cx, call.cluster) {
         true => Checkout::idle_for_grpc(pools, call.cluster, index, client),
         false => Checkout::idle(pools, call.cluster, index, client),
@@ -374,10 +382,7 @@ async fn check_out(
 ) -> Result<Checkout, FailedAttempt> {
     let _connecting = crate::forward::connecting::Connecting::begin();
     let cluster = call.cluster;
-    let client = cx
-        .view
-        .shows_client(&cx.peer, cluster, index)
-        .then(|| Rc::clone(&cx.peer));
+    let client = shown_client(cx, cluster, index).cloned();
     let checkout = async {
         let found = match call.request.upgrade {
             None if prefers_http2(cx, cluster) => {

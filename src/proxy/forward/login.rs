@@ -12,7 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bellwether_cluster::Cluster;
-use bellwether_cluster::pool::{Pools, PrivatePools};
+use bellwether_cluster::pool::{ClientConnection, Pools, PrivatePools};
 use bellwether_headers::{HeaderFlags, Headers};
 
 /// Beginnings of `Authorization` for these schemes. `Nego` also covers the `Nego2` of Windows.
@@ -36,9 +36,12 @@ pub(crate) fn logs_in(headers: &Headers) -> bool {
         })
 }
 
-/// Logins of one client connection, at most one for each cluster.
+/// What ends with one client connection: its logins, at most one for each cluster, and its claim on the pools that show its address.
 #[derive(Debug, Default)]
-pub(crate) struct ConnectionLogins(RefCell<Vec<ClusterLogin>>);
+pub(crate) struct ConnectionLogins {
+    logins: RefCell<Vec<ClusterLogin>>,
+    pub(crate) client: ClientConnection,
+}
 
 #[derive(Debug)]
 struct ClusterLogin {
@@ -61,7 +64,7 @@ impl ConnectionLogins {
     #[inline]
     pub(crate) fn endpoint(&self, client: IpAddr, cluster: &Cluster) -> Option<usize> {
         let id = self
-            .0
+            .logins
             .borrow()
             .iter()
             .find(|login| login.is_for(client, cluster))?
@@ -82,7 +85,7 @@ impl ConnectionLogins {
         index: usize,
         headers: &Headers,
     ) -> Option<Rc<PrivatePools>> {
-        if !headers.has(CREDENTIALS) && self.0.borrow().is_empty() {
+        if !headers.has(CREDENTIALS) && self.logins.borrow().is_empty() {
             return None;
         }
         self.find_or_begin(shared, client, cluster, index, headers)
@@ -97,7 +100,7 @@ impl ConnectionLogins {
         index: usize,
         headers: &Headers,
     ) -> Option<Rc<PrivatePools>> {
-        let mut logins = self.0.borrow_mut();
+        let mut logins = self.logins.borrow_mut();
         let endpoint = cluster.endpoints[index].state.id;
         if let Some(login) = logins.iter_mut().find(|login| login.is_for(client, cluster)) {
             login.endpoint = endpoint;
