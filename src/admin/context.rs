@@ -91,6 +91,7 @@ pub struct AdminState {
     pub(super) drills: Drills,
     pub(super) predecessor: Predecessor,
     pub(super) resumes: Resumes,
+    pub(super) traffic: super::status::traffic::TrafficSource,
     /// Limit of live event streams.
     pub(super) streams: Arc<Semaphore>,
 }
@@ -104,6 +105,7 @@ impl Default for AdminState {
             drills: Drills::default(),
             predecessor: Predecessor::default(),
             resumes: Resumes::default(),
+            traffic: Default::default(),
             streams: Arc::new(Semaphore::new(MAX_STREAMS)),
         }
     }

@@ -36,6 +36,7 @@ const PATHS: &[&str] = &[
     "POST /v1/heartbeat",
     "GET /api/v1/overview",
     "GET /api/v1/stream",
+    "GET /api/v1/traffic",
     "GET /api/v1/listeners",
     "GET /api/v1/routes",
     "GET /api/v1/clusters",

@@ -100,6 +100,7 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/", get(inspect::index))
         .route("/overview", get(status::stream::once))
         .route("/stream", get(status::stream::live))
+        .route("/traffic", get(status::traffic::report))
         .route("/listeners", get(inspect::listeners))
         .route("/routes", get(inspect::routes))
         .route("/clusters", get(inspect::clusters))

@@ -297,12 +297,14 @@ async fn start_in(
             set.restore(&supervisor.registry);
         }
     }
+    let meter = mesh::TrafficMeter::offer(&supervisor.admin, supervisor.operators.clone());
     supervisor.tasks.controller = link.map(|(link, files)| {
         mesh::Controller::start(
             link,
             files,
             supervisor.registry.mesh(),
             Arc::clone(&supervisor.admin),
+            meter,
         )
     });
     supervisor.take_over_svid().await;

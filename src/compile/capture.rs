@@ -25,7 +25,11 @@ pub(super) fn of_listener(
     cx: &mut CompileContext<'_>,
 ) -> Option<Arc<Capture>> {
     let written = listener.original_destination.value.as_ref()?;
-    let unrouted = Arc::new(route(PASSED, cx));
+    let mut unrouted = route(PASSED, cx);
+    if listener.direction.value == Direction::Outbound {
+        unrouted.metrics = cx.registry.recorder().outbound_route(PASSED);
+    }
+    let unrouted = Arc::new(unrouted);
     let recorder = cx.registry.recorder();
     let tcp = || Tcp {
         target: bellwether_snapshot::TcpTarget::Cluster(ClusterId::CALLED),

@@ -177,6 +177,7 @@ fn options(
         }
         (Some(_), written::Direction::Outbound) => {
             options.captured_postgres = postgres::captured(cx).map(Arc::new);
+            options.egress = super::mesh::egress(cx).map(Arc::new);
         }
     }
     if listener.original_destination.value.is_some() {

@@ -8,12 +8,14 @@ use bellwether_cluster::MeshSettings;
 use bellwether_config::Document;
 use bellwether_config::cluster::{Cluster, DiscoveryKubernetes};
 use bellwether_config::diagnostic::Diagnostics;
-use bellwether_config::mesh::{MeshMode, ServiceRoute, with_services};
+use bellwether_config::mesh::{EgressMode, EgressRule, MeshMode, ServiceRoute, with_services};
+use bellwether_config::table::List;
+use bellwether_core::egress::{Policies, Policy, Rule};
 use bellwether_discovery::kubernetes::CalledPort;
 use bellwether_net::tls::MeshTls;
 use bellwether_route::live_addresses::AddressUse;
 use bellwether_snapshot::caller_rules::CallerRules;
-use bellwether_snapshot::mesh::{Mesh, ServiceRoutes};
+use bellwether_snapshot::mesh::{Egress, Mesh, ServiceRoutes};
 use bellwether_snapshot::{ClusterId, Snapshot, StateStore};
 
 /// What the supervisor needs to follow Services.
@@ -85,6 +87,33 @@ pub(super) fn caller_rules(cx: &mut CompileContext<'_>) -> Option<CallerRules> {
         );
     }
     (!written.is_empty()).then_some(rules)
+}
+
+/// None if there is no policy.
+pub(super) fn egress(cx: &CompileContext<'_>) -> Option<Egress> {
+    let written = &cx.document.config.mesh.value.as_ref()?.later().egress;
+    let rule = |rule: &EgressRule| Rule {
+        hosts: rule.hosts.iter().filter_map(|host| host.parse().ok()).collect(),
+        ports: (rule.ports.iter().flat_map(|ports| ports.iter()))
+            .filter_map(|port| u16::try_from(port.value).ok())
+            .collect(),
+        parses_http: rule.http.value,
+    };
+    let rules = |list: &List<EgressRule>| list.iter().map(|each| rule(each)).collect();
+    let mut enforced = Policies::default();
+    let mut all = Policies::default();
+    for written in written.iter() {
+        let policy = Policy {
+            name: written.name.value.clone(),
+            allow: written.allow.as_deref().map(rules),
+            deny: rules(&written.deny),
+        };
+        if written.mode.value == EgressMode::Enforce {
+            enforced.0.push(policy.clone());
+        }
+        all.0.push(policy);
+    }
+    (!all.0.is_empty()).then(|| Egress::new(enforced, all))
 }
 
 /// Discovery of a cluster whose pods belong to the mesh.

@@ -36,6 +36,41 @@ object! {
         /// A file with the CA certificates that verify the API server.
         ca: Option<Sp<FilePath>> = none as "the service account's; system roots for another `server`";
     }
+    later LaterMesh in networks {
+        /// The [policies](egress.md) for calls to addresses that belong to no Service or pod. A `deny` in any of them wins, and their `allow` lists add up.
+        egress: Sp<List<EgressPolicy>> = "[]" as "everything is allowed";
+    }
+}
+
+words! {
+    /// Whether an egress policy acts.
+    EgressMode #[non_exhaustive]: "mode", "modes" { Enforce = "enforce", Audit = "audit" }
+}
+
+object! {
+    /// Allows and denies hosts outside the cluster.
+    EgressPolicy = "mesh.egress", #[non_exhaustive] {
+        /// The name by which messages refer to this policy.
+        name: Sp<String> = req;
+        /// `enforce` refuses the calls that the policy does not permit. `audit` lets them through, and reports them in `status`.
+        mode: Sp<EgressMode> = "enforce";
+        /// The only hosts that may be called. An empty list allows none.
+        allow: Option<Sp<List<EgressRule>>> = none as "all that are not denied";
+        /// Hosts that must not be called, even if they are allowed.
+        deny: Sp<List<EgressRule>> = "[]";
+    }
+}
+
+object! {
+    /// Some hosts outside the cluster. As a shorthand, you can give just the value of `hosts`.
+    EgressRule = "mesh.egress.rule", short hosts, #[non_exhaustive] {
+        /// Names such as `api.example.com`, wildcards such as `*.example.com`, addresses, address blocks such as `192.0.2.0/24`, or `*` for everything.
+        hosts: Sp<Many<String>> = req;
+        /// The destination ports to which the rule applies.
+        ports: Option<Sp<Many<u32>>> = none as "any";
+        /// In `allow`, parses plain HTTP to these hosts even if its port is not in `http_ports`, so that routes apply to it. This needs `ports`.
+        http: Sp<bool> = "false";
+    }
 }
 
 object! {

@@ -40,6 +40,8 @@ pub mod budget;
 pub mod bulkhead;
 pub mod copies;
 pub mod deadline;
+#[doc(hidden)]
+pub mod egress;
 pub mod ejection;
 #[doc(hidden)]
 pub mod fair;

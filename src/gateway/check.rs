@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use crate::Result;
 use crate::control::api;
 use crate::edges::printable;
-use crate::traffic::Source;
+use crate::traffic::{Past, Source};
 
 /// As that of `translate` for an object that is not accepted.
 const HAS_PROBLEMS: u8 = 3;
@@ -27,15 +27,13 @@ pub(crate) struct Options {
 
 pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let client = api::client().await?;
-    if let Some(namespace) = &options.namespace
-        && is_missing(&client, namespace).await
-    {
-        return Err(format!(
-            "namespace {namespace:?} does not exist; `kubectl get namespaces` lists those that do"
-        ));
+    if let Some(namespace) = &options.namespace {
+        require_namespace(&client, namespace).await?;
     }
     let source = Source::new(&client, options.controller).await?;
-    let overview = source.overview(options.namespace.as_deref()).await?;
+    let overview = source
+        .overview(options.namespace.as_deref(), Past::Omitted)
+        .await?;
     overview.print_notes();
     let findings = overview.findings();
     let (text, status) = match findings.is_empty() {
@@ -44,6 +42,15 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     };
     drop(writeln!(std::io::stdout(), "{text}"));
     Ok(status)
+}
+
+pub(crate) async fn require_namespace(client: &kube::Client, namespace: &str) -> Result<()> {
+    match is_missing(client, namespace).await {
+        true => Err(format!(
+            "namespace {namespace:?} does not exist; `kubectl get namespaces` lists those that do"
+        )),
+        false => Ok(()),
+    }
 }
 
 /// A misspelled namespace has no problems, and would pass forever. Users who may not read namespaces can still check theirs.

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bellwether_link::protocol::Report;
 use bellwether_translate::Name;
@@ -11,10 +12,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::control::api::{self, Write};
-use crate::traffic::{OLD_CONTROLLER, Source, Traffic};
+use crate::traffic::{OLD_CONTROLLER, OutsideCall, Past, Source, Traffic};
 use crate::{Context as _, Result};
 
 pub(crate) const PATH: &str = "/v1/mesh/edges";
+/// Asks for the past of a namespace, or of all if no name follows. An older controller ignores it.
+pub(crate) const HISTORY_QUERY: &str = "history=";
 /// The API server, through which the request goes, keeps `Authorization` for itself.
 pub(crate) const TOKEN_HEADER: &str = "x-bellwether-token";
 
@@ -26,6 +29,9 @@ pub(crate) struct Options {
     /// Show the calls in all namespaces
     #[arg(short = 'A', long, conflicts_with = "namespace")]
     all_namespaces: bool,
+    /// Also show the last fifteen minutes of each caller and Service
+    #[arg(long)]
+    history: bool,
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -40,11 +46,15 @@ pub(crate) struct Overview {
     pub(crate) edges: Vec<Edge>,
     pub(crate) pods: Vec<PodProblem>,
     pub(crate) policies: Vec<PolicyProblem>,
+    pub(crate) routes: Vec<RouteProblem>,
     /// Of the controller itself.
     pub(crate) problems: Vec<String>,
     pub(crate) secrets: Vec<SecretProblem>,
     /// None from a controller that is older than the traffic view.
     pub(crate) traffic: Option<Traffic>,
+    /// None unless the history was asked for, and the controller has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) outside: Option<Vec<OutsideCall>>,
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -72,6 +82,13 @@ pub(crate) struct PodProblem {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PolicyProblem {
     pub(crate) policy: String,
+    pub(crate) problem: String,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct RouteProblem {
+    pub(crate) kind: String,
+    pub(crate) route: String,
     pub(crate) problem: String,
 }
 
@@ -124,7 +141,14 @@ pub(crate) async fn run(options: Options) -> Result<()> {
     let namespace = options.namespace.as_deref().unwrap_or(client.default_namespace());
     let namespace = (!options.all_namespaces).then_some(namespace);
     let source = Source::new(&client, options.controller).await?;
-    let overview = source.overview(namespace).await?;
+    let past = if options.history {
+        Past::Included
+    } else {
+        Past::Omitted
+    };
+    let mut overview = source.overview(namespace, past).await?;
+    // That list is for `egress`, and is not narrowed to the user's rights.
+    overview.outside = None;
     let scope = namespace.map_or_else(String::new, |name| format!(" from or to namespace {name}"));
     let text = if options.json {
         format!("{:#}", json!(overview))
@@ -249,6 +273,7 @@ impl Overview {
         self.edges.retain(|edge| is_in(&edge.from) || is_in(&edge.to));
         self.pods.retain(|pod| is_in(&pod.pod));
         self.policies.retain(|policy| is_in(&policy.policy));
+        self.routes.retain(|route| is_in(&route.route));
         self.secrets.retain(|secret| is_in(&secret.secret));
         if let Some(traffic) = &mut self.traffic {
             traffic.keep_only(namespace);
@@ -263,6 +288,8 @@ impl Overview {
             .map(|PodProblem { pod, problem }| format!("Pod {pod} {problem}"));
         let policies = (self.policies.iter())
             .map(|PolicyProblem { policy, problem }| format!("BellwetherPolicy {policy}: {problem}"));
+        let routes = (self.routes.iter())
+            .map(|RouteProblem { kind, route, problem }| format!("{kind} {route}: {problem}"));
         let own = self
             .problems
             .iter()
@@ -275,6 +302,7 @@ impl Overview {
         services
             .chain(pods)
             .chain(policies)
+            .chain(routes)
             .chain(secrets)
             .chain(own)
             .collect()
@@ -305,7 +333,14 @@ impl Overview {
                 "No sidecar has reported a call{scope} in the last minute."
             )],
         };
-        let mut sections = vec![of_servers, of_callers, self.findings()];
+        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        let past = self
+            .traffic
+            .as_ref()
+            .map(|traffic| traffic.past(now))
+            .unwrap_or_default();
+        let objections = self.traffic.as_ref().map(Traffic::objections).unwrap_or_default();
+        let mut sections = vec![of_servers, of_callers, past, objections, self.findings()];
         sections.retain(|lines| !lines.is_empty());
         printable(&sections.join(&String::new()))
     }

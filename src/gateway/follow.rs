@@ -9,6 +9,7 @@ use std::fs;
 use std::time::Duration;
 
 use bellwether_link::protocol::first_error;
+use bellwether_link::traffic::TrafficReport;
 use bellwether_link::{Files, Folder, Link};
 use bellwether_translate::mesh::IDENTITY_WANTED;
 use bellwether_translate::workload;
@@ -25,6 +26,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// Beyond the time for which the controller may wait.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time between two reports of the traffic. A Gateway sees an outage first, so it reports more often than a sidecar.
+const REPORT_SECONDS: u64 = 5;
 const PAUSE: Duration = Duration::from_millis(250);
 const MAX_PAUSE: Duration = Duration::from_secs(4);
 
@@ -107,7 +110,7 @@ async fn follow(options: &Options) -> Result<()> {
     }
 }
 
-/// Waits for the first certificate, and returns the work of renewing it.
+/// Waits for the first certificate, and returns the work of renewing it, which also reports the traffic.
 async fn get_identity(options: &Options) -> Result<impl Future<Output = ()> + use<>> {
     let mut link = Link::new(
         &options.controller,
@@ -118,11 +121,25 @@ async fn get_identity(options: &Options) -> Result<impl Future<Output = ()> + us
     while !link.has_identity() {
         link.keep_identity().await;
     }
+    let admin = options.admin.clone();
     Ok(async move {
         loop {
-            link.keep_identity().await;
+            let traffic = timeout(CONNECT_TIMEOUT, traffic(&admin)).await;
+            let traffic = traffic.ok().and_then(Result::ok);
+            // The proxy measures only from the first request for a report, so that is repeated soon while it starts.
+            let wait_seconds = if traffic.is_some() { REPORT_SECONDS } else { 1 };
+            link.keep_identity_and_report(traffic, wait_seconds).await;
         }
     })
+}
+
+async fn traffic(socket: &Path) -> Result<TrafficReport> {
+    let mut connection = start_http(UnixStream::connect(socket).await.context("cannot connect")?).await?;
+    let request = Request::get("/api/v1/traffic").header(header::HOST, "localhost");
+    match exchange(&mut connection, request, Vec::new()).await? {
+        (StatusCode::OK, body) => serde_json::from_slice(&body).context("cannot read the report"),
+        (status, _) => Err(status.to_string()),
+    }
 }
 
 /// Which replica gets the next poll.

@@ -8,6 +8,7 @@ mod check;
 mod client;
 mod control;
 mod edges;
+mod egress;
 mod follow;
 mod graph;
 mod leader;
@@ -39,6 +40,9 @@ enum Command {
     /// Show which workloads call each other in the mesh, with their rates, success rates, latencies and use of mutual TLS
     #[command(after_help = "Example:\n  bellwether-gateway edges --namespace shop")]
     Edges(edges::Options),
+    /// Print an egress policy that allows the outside hosts which a namespace has called so far
+    #[command(after_help = "Example:\n  bellwether-gateway egress --namespace shop > egress.yaml")]
+    Egress(egress::Options),
     /// Run next to a Gateway's proxy to fetch its configuration from the controller and reload it
     Follow(follow::Options),
     /// Open a live graph of the mesh's traffic in the browser, which marks the likely cause when calls fail
@@ -60,6 +64,7 @@ pub fn main() -> ExitCode {
         Command::Check(options) => serve(check::run(options)),
         Command::Control(options) => serve(control::run(*options)),
         Command::Edges(options) => serve(edges::run(options)),
+        Command::Egress(options) => serve(egress::run(options)),
         Command::Follow(options) => serve(follow::run(options)),
         Command::Graph(options) => serve(graph::run(options)),
         Command::Leader(options) => serve(leader::run(options)),

@@ -18,6 +18,7 @@ use tokio::time::{sleep, timeout};
 use crate::credentials::Credentials;
 use crate::folder::replace;
 use crate::protocol::{Answer, MAX_WAIT_SECONDS, PATH, Poll, SERVER_NAME};
+use crate::traffic::TrafficReport;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(6);
 /// For the last replica, which may be gone.
@@ -72,13 +73,19 @@ impl Link {
 
     /// Polls once for certificate and roots alone, as a Gateway does. Pauses after a failure.
     pub async fn keep_identity(&mut self) {
+        self.keep_identity_and_report(None, MAX_WAIT_SECONDS).await;
+    }
+
+    /// The same with a report of its traffic. The next one is due after `wait_seconds` at the latest.
+    #[doc(hidden)]
+    pub async fn keep_identity_and_report(&mut self, traffic: Option<TrafficReport>, wait_seconds: u64) {
         let polling = async {
-            let (answer, rest) = self
-                .poll(Poll {
-                    wait_seconds: MAX_WAIT_SECONDS,
-                    ..Poll::default()
-                })
-                .await?;
+            let mut poll = Poll {
+                wait_seconds,
+                ..Poll::default()
+            };
+            poll.report.traffic = traffic.map(Arc::new);
+            let (answer, rest) = self.poll(poll).await?;
             self.finish(&answer, rest).await
         };
         if let Err(failure) = Box::pin(polling).await {

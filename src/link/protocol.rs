@@ -39,6 +39,9 @@ pub struct Poll {
     pub followed: BTreeSet<String>,
     /// For `edges`, and for a change of the root.
     pub report: Report,
+    /// False from a sidecar of 0.4.0, which would refuse a file with `mesh.egress`.
+    #[doc(hidden)]
+    pub enforces_egress: bool,
 }
 
 /// What a pod says about itself.
@@ -60,7 +63,7 @@ pub struct Report {
     pub groups: Vec<GroupReport>,
     /// IDs of the orders in its directory. None from a sidecar that is older than orders.
     pub orders: Option<BTreeSet<u64>>,
-    /// None from a Gateway, and from a sidecar that is older than the traffic view.
+    /// None from a pod that is older than its part in the traffic view.
     pub traffic: Option<Arc<TrafficReport>>,
 }
 

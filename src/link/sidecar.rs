@@ -159,6 +159,7 @@ impl SidecarLink {
             wait_seconds,
             directory: self.directory.borrow().told().map(|told| told.entries().digest()),
             own: self.own_hash,
+            enforces_egress: true,
             ..Poll::default()
         }
     }

@@ -31,6 +31,7 @@ mod files;
 mod forward;
 mod leader;
 pub mod listen;
+mod outgoing;
 mod replication;
 mod request;
 pub mod tcp;

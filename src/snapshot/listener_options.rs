@@ -25,6 +25,9 @@ pub struct ListenerOptions {
     pub captured_postgres: Option<Arc<CapturedPostgres>>,
     /// Value of `caller_rules`.
     pub caller_rules: Option<Arc<CallerRules>>,
+    /// Value of `mesh.egress`, on an outbound listener.
+    #[doc(hidden)]
+    pub egress: Option<Arc<super::mesh::Egress>>,
     /// Rules that hold although a route above them takes the request.
     pub rules_below: Option<Arc<RulesBelow>>,
     /// What its routes say about destinations.

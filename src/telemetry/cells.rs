@@ -208,6 +208,11 @@ impl<B: CellBlock> Sharded<B> {
         &self.layout
     }
 
+    /// The same, for a handle that keeps it.
+    pub(crate) const fn shared_layout(&self) -> &Arc<Layout> {
+        &self.layout
+    }
+
     /// All blocks that have been created.
     pub(crate) fn blocks(&self) -> impl Iterator<Item = &B> {
         self.blocks.iter().filter_map(|block| block.get().map(|b| &***b))

@@ -177,6 +177,8 @@ impl TcpMetrics {
 #[derive(Debug)]
 pub struct RouteMetrics {
     pub(crate) name: Arc<str>,
+    /// True if its series have the label `direction="outbound"`.
+    pub(crate) is_outbound: bool,
     pub(crate) cells: Sharded<RouteBlock>,
     pub(crate) quiet_rounds: AtomicU8,
     pub(crate) policies: Sharded<PolicyBlock>,
@@ -193,6 +195,7 @@ impl RouteMetrics {
     pub(crate) fn new(name: Arc<str>, layout: &Arc<Layout>) -> Self {
         Self {
             name,
+            is_outbound: false,
             cells: Sharded::new(layout),
             quiet_rounds: AtomicU8::new(0),
             policies: Sharded::new(layout),
@@ -453,6 +456,7 @@ pub struct ClusterMetrics {
     /// Mirrored requests that got no response, for the status.
     pub(crate) mirrors_lost: AtomicU64,
     pub(crate) unserved_connections: AtomicU64,
+    pub(crate) calls: std::sync::OnceLock<Arc<crate::calls::CallMetrics>>,
     /// Late writes, if the proxy copies writes to every endpoint.
     pub copies: parking_lot::Mutex<super::CopyMetrics>,
     /// Number of endpoints per state, as set by [`ClusterMetrics::set_endpoints`].
@@ -474,7 +478,7 @@ pub struct ClusterMetrics {
     pub overload: super::OverloadMetrics,
     /// Leader when it was last sampled; none for a cluster without leaders.
     pub(crate) leader: parking_lot::Mutex<Option<Box<LeaderSeen>>>,
-    process: Arc<ProcessMetrics>,
+    pub(crate) process: Arc<ProcessMetrics>,
 }
 
 /// State of leadership in a cluster, as exported by a scrape.
@@ -512,6 +516,7 @@ impl ClusterMetrics {
             unanswered: Unanswered::default(),
             mirrors_lost: AtomicU64::new(0),
             unserved_connections: AtomicU64::new(0),
+            calls: std::sync::OnceLock::new(),
             copies: parking_lot::Mutex::default(),
             discovered: AtomicBool::new(false),
             last_discovery: AtomicU64::new(0),
@@ -819,6 +824,7 @@ impl EndpointMetrics {
 pub struct ProcessMetrics {
     pub(crate) cells: Sharded<ProcessBlock>,
     pub(crate) callers: crate::callers::Callers,
+    pub(crate) called: crate::calls::CalledTargets,
     /// Stage of the shutdown, as an index into [`DrainState`].
     pub(crate) drain: AtomicU64,
     pub(crate) self_health: AtomicU64,
@@ -876,6 +882,7 @@ impl ProcessMetrics {
         Self {
             cells: Sharded::new(layout),
             callers: crate::callers::Callers::new(layout),
+            called: crate::calls::CalledTargets::default(),
             drain: AtomicU64::new(0),
             self_health: AtomicU64::new(0),
             flow_control: AtomicU64::new(0),

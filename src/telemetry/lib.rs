@@ -9,6 +9,8 @@ mod access_line;
 mod access_log;
 mod activity;
 mod callers;
+#[doc(hidden)]
+pub mod calls;
 mod cells;
 mod cgroup;
 mod copies;

@@ -39,6 +39,8 @@ pub(crate) struct Scrape {
     pub(crate) zeros: ShownZeros,
     /// True if the subject of the current handle is gone. Nothing updates its state, so its gauges are left out.
     pub(crate) is_removed: bool,
+    /// True if the series of the current handle get the label `direction="outbound"`.
+    pub(crate) is_outbound: bool,
     exporter: PrometheusRecorder,
     constant: Vec<(String, String)>,
     /// Lines of each metric, by its index.
@@ -58,6 +60,7 @@ impl Scrape {
             surveyed: names::all().map(|_| 0..0).collect(),
             zeros: ShownZeros::All,
             is_removed: false,
+            is_outbound: false,
             exporter: builder.build_recorder(),
             constant,
             samples: names::all().map(|_| String::new()).collect(),
@@ -157,7 +160,7 @@ impl Scrape {
             finite.chain(["+Inf".to_owned()]).collect()
         });
         let mut start = format!("{}_bucket{{", metric.name);
-        push_labels(&mut start, &self.constant, metric, values);
+        push_labels(&mut start, &self.constant, self.is_outbound, metric, values);
         let mut count: u64 = 0;
         for (index, bound) in bounds.iter().enumerate() {
             count = count.wrapping_add(sum.buckets.get(index).copied().unwrap_or(0));
@@ -174,7 +177,7 @@ impl Scrape {
         }
         let text = &mut self.samples[metric.index];
         text.extend([metric.name, suffix, "{"]);
-        push_labels(text, &self.constant, metric, values);
+        push_labels(text, &self.constant, self.is_outbound, metric, values);
         // Without labels, this removes the opening brace.
         if text.pop() == Some(',') {
             text.push('}');
@@ -291,12 +294,30 @@ fn exporter_key(metric: &'static Metric, values: &[&str]) -> Option<Key> {
     Some(Key::from_parts(metric.name, labels.collect::<Vec<_>>()))
 }
 
+/// An operator may already have a constant label of the usual name, and a name that appears twice would invalidate the scrape.
+fn direction_label(constant: &[(String, String)]) -> (&'static str, &'static str) {
+    match constant.iter().any(|(name, _)| name == "direction") {
+        true => ("route_direction", "outbound"),
+        false => ("direction", "outbound"),
+    }
+}
+
 /// Appends the constant labels and those of a series, each followed by a comma.
-fn push_labels(text: &mut String, constant: &[(String, String)], metric: &Metric, values: &[&str]) {
+fn push_labels(
+    text: &mut String,
+    constant: &[(String, String)],
+    is_outbound: bool,
+    metric: &Metric,
+    values: &[&str],
+) {
+    let direction = is_outbound.then(|| direction_label(constant));
     let constant = constant
         .iter()
         .map(|(name, value)| (name.as_str(), value.as_str()));
-    for (name, value) in constant.chain(metric.labels.iter().copied().zip(values.iter().copied())) {
+    for (name, value) in constant
+        .chain(direction)
+        .chain(metric.labels.iter().copied().zip(values.iter().copied()))
+    {
         if value.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
             let escaped = value
                 .replace('\\', "\\\\")

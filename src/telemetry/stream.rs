@@ -40,6 +40,7 @@ impl Subject {
     fn write(&self, zeros: ShownZeros, scrape: &mut Scrape) {
         scrape.zeros = zeros;
         scrape.is_removed = self.is_removed();
+        scrape.is_outbound = matches!(self, Self::Route(route) if route.is_outbound);
         match self {
             Self::Route(route) => scrape.route(route),
             Self::Breaker(breaker) => scrape.breaker(breaker),

@@ -228,6 +228,8 @@ fields! {
         route: Option<Keys>,
         cluster: Option<Keys>,
         postgres: Option<Keys>,
+        /// It is read later, so that a mistake in it closes no more than the way out.
+        egress: Option<serde_json::Value>,
         #[serde(rename = "secrets_for")]
         secrets_for: Vec<String>,
         /// From its status.

@@ -171,6 +171,10 @@ impl Translator {
             drop(policy::of_gateway(&mut Scope::of_gateway(&mut lookup, gateway)));
         }
         policy::status::report_missing_targets(objects, &mut lookup);
+        let egress = match lookup.memory.has_mesh {
+            true => policy::egress::all(objects, &mut lookup),
+            false => policy::egress::EgressPolicies::new(),
+        };
         let (own_notes, memory) = lookup.finish();
         self.memory = memory;
 
@@ -288,6 +292,7 @@ impl Translator {
                 &self.identity,
                 &self.defaults,
                 &self.services,
+                egress,
                 objects,
                 &mut translation,
             );

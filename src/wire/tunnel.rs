@@ -165,6 +165,15 @@ impl Tunnel {
         }
     }
 
+    /// These bytes.
+    #[doc(hidden)]
+    pub fn ahead(&self) -> &[u8] {
+        match self {
+            Self::Stream(stream) => &stream.early,
+            Self::Http2(_) => &[],
+        }
+    }
+
     /// Error with which reading from a whole connection has ended.
     pub fn take_read_error(&mut self) -> Option<io::Error> {
         match self {
@@ -249,6 +258,10 @@ pub trait TunnelObserver {
 
     /// Called with the client's bytes before they are sent to the endpoint.
     fn client_said(&mut self, _bytes: &[u8]) {}
+
+    /// Called once when the client has closed its half, or its connection has failed.
+    #[doc(hidden)]
+    fn client_finished(&mut self) {}
 }
 
 /// Observer that does nothing.
@@ -303,9 +316,13 @@ pub async fn copy(
             return Poll::Pending;
         }
         let before = carried;
+        let was_reading = !up.read_done;
         let first = poll_direction(cx, client, endpoint, &mut up, &mut carried.up, |bytes| {
             watch.client_said(bytes);
         });
+        if was_reading && (up.read_done || first == Err(Side::Client)) {
+            watch.client_finished();
+        }
         let second = poll_direction(cx, endpoint, client, &mut down, &mut carried.down, |bytes| {
             watch.said(bytes);
         });

@@ -105,8 +105,9 @@ def the_application_sees_its_caller_and_never_loopback(client: Pod, server: Pod)
     with plain.connect(("192.0.2.20", 7)) as connection:
         assert connection.recv(100).decode() == plain.v4
     assert seen(server, server.v4, ORDERS) == {server.v4}
-    # The connections of one caller share those to the application.
-    assert len({get_from(plain, plain.v4, (server.v4, HTTP)) for _ in range(10)}) < 10
+    # While a caller stays connected, its requests share a connection to the application.
+    with plain.entered(), contextlib.closing(http.client.HTTPConnection(server.v4, HTTP, PATIENCE)) as kept:
+        assert len({kept.request("GET", "/") or kept.getresponse().read() for _ in range(10)}) < 10
     plain.run("ip", "address", "add", "fe80::3/64", "dev", "eth0", "nodad")
     for family in ("-4", "-6"):
         server.run("ip", family, "route", "add", "default", "dev", "eth0")

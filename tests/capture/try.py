@@ -22,12 +22,13 @@ from collections.abc import Callable
 
 import callers
 import cni
+import egress
 import mesh
 import services
 from pods import BINARY, FOLDER, PATIENCE, PROXY_USER, Pod, as_user, echo_http, eventually, greet, pods, run
 
 Scenario = Callable[[Pod, Pod], None]
-SCENARIOS: dict[str, Scenario] = dict(mesh.SCENARIOS | callers.SCENARIOS | cni.SCENARIOS | services.SCENARIOS)
+SCENARIOS: dict[str, Scenario] = dict(mesh.SCENARIOS | callers.SCENARIOS | cni.SCENARIOS | egress.SCENARIOS | services.SCENARIOS)
 CURL = ["curl", "-sS", "--noproxy", "*"]
 NOBODY = 65534
 

@@ -318,6 +318,7 @@ const UNSEEN: &[&str] = &[
     "route.match.service",
     // Not in the description of a snapshot.
     "acme.dns.rfc2136.secret", "acme.external_account.hmac_key",
+    "mesh.egress.mode", "mesh.egress.name", "mesh.egress.rule.hosts", "mesh.egress.rule.http", "mesh.egress.rule.ports",
     "listener.accept_from", "listener.postgres.allow_roles", "listener.postgres.trust",
     "listener.postgres.consistency.on_lost", "endpoint.health_check_port", "endpoint.labels", "runtime.session_keys",
     // Used while the file is read or tested.

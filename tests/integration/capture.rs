@@ -110,6 +110,19 @@ mod cni {
     }
 }
 
+mod egress {
+    use super::run;
+
+    scenarios! {
+        a_policy_allows_names_wildcards_ports_and_blocks,
+        an_audit_only_reports_and_enforcing_ends_open_connections,
+        a_late_name_is_judged_before_it_is_passed_on,
+        an_allowed_host_gets_the_timeout_and_the_breaker_of_its_route,
+        outgoing_calls_have_their_own_series_and_their_own_findings,
+        connections_to_the_application_end_with_their_caller,
+    }
+}
+
 mod services {
     fn run(script: &str, arguments: &[&str]) {
         match std::path::Path::new(concat!(env!("CARGO_BIN_EXE_bellwether"), "-gateway")).exists() {

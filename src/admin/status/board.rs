@@ -55,6 +55,7 @@ pub(super) struct BoardState {
     /// Members of clusters with a leader, by the IDs of their endpoints.
     pub(super) members: BTreeMap<u64, MemberWatch>,
     pub(super) hangs: Hangs,
+    pub(super) called: super::called::CalledWatches,
     /// Recent values of the counters of dropped things.
     pub(super) dropped: BTreeMap<Dropped, Tally>,
     /// Conditions of readiness, and since when each is missing.

@@ -4,6 +4,7 @@
 //! `board`. The `overview` is built from that only when a client asks for it.
 
 pub(super) mod board;
+mod called;
 mod clusters;
 mod drills;
 mod hangs;
@@ -18,3 +19,4 @@ mod routes;
 mod shares;
 mod sources;
 pub(super) mod stream;
+pub(crate) mod traffic;

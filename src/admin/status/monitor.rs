@@ -81,6 +81,8 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     findings.extend(context.kept.status.configuration.lock().iter().cloned());
     findings.extend(harm::findings(&agenda, now));
     super::overload::add_to(&mut findings, &agenda, now);
+    let failed_calls = (state.called).add_to(&mut findings, &context.recorder.process(), &agenda, now);
+    facts.routes.extend(failed_calls);
     judge_by_clients(&mut findings);
     drills::add_to(&mut findings, context);
     let lines = state.journal.observe(findings, &facts.routes, now);

@@ -87,7 +87,7 @@ pub(super) fn untrusted_proxies(agenda: &Agenda, now: Moment) -> impl Iterator<I
     guarded.filter_map(move |route| route.metrics.untrusted_proxy()?.finding(&route.name, now))
 }
 
-/// Samples the requests without a route, including captured ones, for which all listeners share a handle.
+/// Samples the requests without a route, including captured ones, for which the listeners of each direction share a handle.
 fn sample_unrouted(snapshot: &Snapshot, state: &BoardState, facts: &mut StatusFacts) -> TrafficSum {
     let mut traffic = TrafficSum::default();
     if snapshot.unrouted.sample(&mut traffic).rejected > 0 {
@@ -97,9 +97,15 @@ fn sample_unrouted(snapshot: &Snapshot, state: &BoardState, facts: &mut StatusFa
             .notices
             .push(rejected(None, subject, &snapshot.unrouted.recent, requests));
     }
-    let mut listeners = snapshot.listeners.iter();
-    if let Some(passed) = listeners.find_map(|listener| listener.capture.as_ref()?.unrouted.as_ref()) {
-        passed.metrics.sample(&mut traffic);
+    for is_inbound in [true, false] {
+        let captures = snapshot
+            .listeners
+            .iter()
+            .filter_map(|listener| listener.capture.as_ref());
+        let mut captures = captures.filter(|capture| capture.is_inbound == is_inbound);
+        if let Some(passed) = captures.find_map(|capture| capture.unrouted.as_ref()) {
+            passed.metrics.sample(&mut traffic);
+        }
     }
     traffic
 }
@@ -204,7 +210,7 @@ fn route_facts(
     }
 }
 
-fn failures(recent: &TrafficWindow, counts: RecentCounts) -> RouteFacts {
+pub(super) fn failures(recent: &TrafficWindow, counts: RecentCounts) -> RouteFacts {
     RouteFacts {
         requests: counts.requests.into(),
         failed: counts.failed.into(),

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use serde::Deserialize as _;
 use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
@@ -11,7 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::leaders::{GroupReports, SharedGroup, called_port, known_orders};
-use super::traffic::{TrafficMeter, keep_sampling};
+use super::traffic::TrafficMeter;
 use bellwether_admin::{AdminContext, OperatorCommand, ReloadOutcome};
 use bellwether_cluster::group::Leadership;
 use bellwether_compile::{DiscoveryTask, Plan};
@@ -24,6 +23,8 @@ use bellwether_telemetry::CallerCount;
 
 /// Number of callers without a certificate that a pod names to the controller.
 const NAMED_CALLERS: usize = 10;
+/// Least time between two reports that news of the traffic brings forward, so that an incident does not flood the controller.
+const BETWEEN_NEWS: std::time::Duration = std::time::Duration::from_secs(3);
 
 /// The supervisor's end of the link.
 pub(crate) struct Controller {
@@ -43,7 +44,9 @@ impl Controller {
         files: PodFiles,
         state: Arc<MeshState>,
         admin: Arc<AdminContext>,
+        meter: Arc<TrafficMeter>,
     ) -> Self {
+        meter.start(&admin);
         let own = link.attach(&state.directory);
         describe_pod(&state, &own.borrow());
         let ((followed, services), (called, calls)) = (watch::channel(BTreeSet::new()), watch::channel(()));
@@ -57,6 +60,14 @@ impl Controller {
         };
         let groups = this.groups.subscribe();
         let mut news = groups.clone();
+        let (hurried, urgent) = (followed.clone(), Arc::clone(&meter));
+        this.task.spawn(async move {
+            loop {
+                urgent.has_news().await;
+                hurried.send_modify(|_| ());
+                tokio::time::sleep(BETWEEN_NEWS).await;
+            }
+        });
         // A new leader or a receipt does not wait for the end of the poll.
         this.task.spawn(async move {
             while news.changed().await.is_ok() {
@@ -65,7 +76,6 @@ impl Controller {
         });
         this.task.spawn(async move {
             let (refusals, mut window) = (watch::Sender::new(Vec::new()), CallWindow::default());
-            let meter = Mutex::new(TrafficMeter::new(Instant::now()));
             let report = || {
                 let mut report = window.report(
                     admin.recorder.callers().into_iter().map(totals).collect(),
@@ -74,7 +84,7 @@ impl Controller {
                 report.problems.clone_from(&refusals.borrow());
                 report.orders = known_orders(&state.directory.borrow());
                 report.groups = groups.borrow().values().cloned().collect();
-                report.traffic = Some(Arc::new(meter.lock().report(&admin)));
+                report.traffic = Some(Arc::new(meter.report(&admin)));
                 let snapshot = admin.cell.load();
                 let callers = snapshot
                     .listeners
@@ -94,7 +104,6 @@ impl Controller {
             };
             tokio::join!(
                 Box::pin(link.run(services, report)),
-                keep_sampling(&meter, &admin),
                 load_files(files, own, calls, &state, &admin, &refusals)
             );
         });

@@ -12,6 +12,7 @@ use bellwether_core::status::{MeshNotice, Notice};
 use tokio::task::JoinSet;
 
 pub(super) use self::controller::Controller;
+pub(super) use self::traffic::TrafficMeter;
 use super::supervisor::Supervisor;
 use super::worker::WorkerOrder;
 use bellwether_admin::Readiness;

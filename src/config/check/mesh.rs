@@ -17,6 +17,7 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     let Some(mesh) = &config.mesh.value else {
         return;
     };
+    super::egress::check(mesh, out);
     let at = config.mesh.key;
     if config.identity.is_none() {
         out.push(Diagnostic::error("E0202", "`mesh` needs the certificate of this pod").at(

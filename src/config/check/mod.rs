@@ -14,6 +14,7 @@ mod clusters;
 mod contradictions;
 mod databases;
 mod edge;
+mod egress;
 mod elections;
 mod empty;
 mod fleet;

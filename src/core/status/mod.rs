@@ -11,6 +11,7 @@
 
 mod access_file;
 mod acme;
+mod called;
 mod disagreement;
 mod drill;
 mod dropped;
@@ -46,6 +47,8 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use access_file::{AccessFallback, AccessFileProblem};
 pub use acme::DueCertificate;
 #[doc(hidden)]
+pub use called::{CalledFacts, EgressNote, judge_called};
+#[doc(hidden)]
 pub use disagreement::{endpoints_disagree, suspect_lost_data};
 pub use drill::{drill_finding, mark_drilled};
 pub use dropped::{Dropped, Tally};
@@ -72,6 +75,8 @@ pub use overload::{add_abandoned, add_growing_queue, name_holders};
 pub use postgres::PostgresTrouble;
 pub use protection::Protection;
 pub use recurring::{Recurrence, recurring_errors};
+#[doc(hidden)]
+pub use rejected::is_often_rejected;
 pub use rejected::{RejectedConnections, RejectedRequests};
 pub use silence::{Activity, Hang, SilenceWatch};
 pub use source::SourceTrouble;

@@ -48,9 +48,15 @@ pub struct RejectedConnections {
     pub connections: u64,
 }
 
+/// True if so many rejections begin a problem.
+#[must_use]
+pub const fn is_often_rejected(rejected: u64, of: u64) -> bool {
+    rejected >= LEAST && rejected.saturating_mul(100) >= of.saturating_mul(BEGINS_AT)
+}
+
 fn if_frequent(finding: Finding, rejected: u64, of: u64) -> Option<Finding> {
     (rejected > 0 && rejected * 100 >= of * ENDS_AT).then_some(Finding {
-        may_begin: rejected >= LEAST && rejected * 100 >= of * BEGINS_AT,
+        may_begin: is_often_rejected(rejected, of),
         ..finding
     })
 }

@@ -55,7 +55,7 @@ pub(super) fn of_route(route: &RouteFacts) -> Option<Finding> {
     Some(with_damage(finding, format!("route/{}", route.name), &[route]))
 }
 
-fn with_damage(finding: Finding, id: String, routes: &[&RouteFacts]) -> Finding {
+pub(super) fn with_damage(finding: Finding, id: String, routes: &[&RouteFacts]) -> Finding {
     Finding {
         id,
         routes: routes.iter().map(|route| route.name.clone()).collect(),
@@ -193,7 +193,12 @@ fn may_be_down(name: &str) -> Finding {
         .you("Send a request to the service through the proxy to find out.")
 }
 
-fn failing(name: &str, troubles: &str, routes: &[&RouteFacts], all_requests: u64) -> Option<Finding> {
+pub(super) fn failing(
+    name: &str,
+    troubles: &str,
+    routes: &[&RouteFacts],
+    all_requests: u64,
+) -> Option<Finding> {
     let is_over =
         |route: &RouteFacts| !route.fails() || has_recovered(route) && route.failed_ago >= RECOVERS_IN;
     let counts = |route: &RouteFacts| !is_over(route) && route.failed * 100 >= route.requests * ENDS_AT;

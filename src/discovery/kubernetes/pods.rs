@@ -340,6 +340,21 @@ impl Pod {
         self.spec.service_account_name.as_deref().unwrap_or("default")
     }
 
+    /// Name of what has made the pod, by the labels that Kubernetes gives the pods of each kind.
+    #[doc(hidden)]
+    pub fn workload(&self) -> &str {
+        let name = self.name();
+        let made = if let Some(hash) = self.label("pod-template-hash") {
+            name.rsplit_once(&format!("-{hash}-"))
+                .map(|(deployment, _)| deployment)
+        } else if self.label("controller-revision-hash").is_some() {
+            name.rsplit_once('-').map(|(set, _)| set)
+        } else {
+            self.label("job-name")
+        };
+        made.unwrap_or(name)
+    }
+
     /// Value of a label.
     pub fn label(&self, key: &str) -> Option<&str> {
         self.metadata.labels.get(key).map(String::as_str)

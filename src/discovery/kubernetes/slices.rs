@@ -326,6 +326,14 @@ impl EndpointSlice {
             .clone()
     }
 
+    /// True if its Service has this port of this pod. A headless Service needs no ports, and then has all of them.
+    pub(super) fn leads_to(&self, address: SocketAddr) -> bool {
+        let mut listed = self.endpoints().iter().flat_map(|endpoint| &endpoint.addresses);
+        let has_port =
+            self.tcp_ports().next().is_none() || self.tcp_ports().any(|(_, port)| port == address.port());
+        has_port && listed.any(|listed| listed.parse() == Ok(address.ip()))
+    }
+
     fn endpoints(&self) -> &[SliceEndpoint] {
         self.endpoints.as_deref().unwrap_or_default()
     }

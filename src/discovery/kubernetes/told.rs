@@ -1,7 +1,7 @@
 //! The directory of a sidecar with a controller, which has all pods and slices too. Nothing here asks the API server.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -155,6 +155,18 @@ impl Told {
             sidecar: pod.sidecar(namespace),
             service: pod.subdomain.map(|service| format!("{service}.{namespace}")),
         })
+    }
+
+    /// The name of the first Service in this namespace that has this port of a pod. It reads all slices of the namespace.
+    #[doc(hidden)]
+    pub fn service_leading_to(&self, namespace: &str, address: SocketAddr) -> Option<String> {
+        let mention = format!("\"{}\"", address.ip());
+        let prefix = EntryKind::Slice.key(namespace, "");
+        let keys = self.entries.keys(&prefix);
+        keys.filter(|key| self.entries.text(key).is_some_and(|text| text.contains(&mention)))
+            .filter_map(|key| self.entries.read::<EndpointSlice>(key))
+            .find(|slice| slice.leads_to(address))
+            .map(|slice| slice.service().to_owned())
     }
 
     /// The sidecar of some pod of a Service, if one has any. `port` is that of the pods.

@@ -313,6 +313,7 @@ impl Rounds {
         }
         if let Some((mesh, _)) = &self.mesh {
             mesh.policies.update(&last.statuses, &next.statuses);
+            mesh.gateways.lock().update(&last, next);
             *mesh.deleted_secrets.lock() = self.referenced.deadlines();
         }
         for event in next.events.difference(&last.events) {

@@ -27,7 +27,7 @@ use super::admission::{self, Admission};
 use super::api::{self, Write};
 use super::health::Health;
 use super::lease::Holder;
-use super::mesh::{Detail, LEADER_REPORTS_PATH, Mesh, PodIdentity, REPORTS_PATH};
+use super::mesh::{Detail, HISTORY_PATH, LEADER_REPORTS_PATH, Mesh, PodIdentity, REPORTS_PATH};
 use super::pods::Report;
 use crate::protocol::{Answer, MAX_WAIT_SECONDS, PATH, Poll, Version};
 use crate::{Problem, edges, leader};
@@ -347,6 +347,11 @@ impl Server {
             }
             (&Method::GET, REPORTS_PATH) => reports(Detail::All),
             (&Method::GET, LEADER_REPORTS_PATH) => reports(Detail::Leaders),
+            (&Method::GET, path) if let Some(namespace) = path.strip_prefix(HISTORY_PATH) => {
+                let history =
+                    credential(&head, "Ticket").and_then(|ticket| mesh.history_for(ticket, namespace));
+                to_json(&history.ok_or_else(invalid)?).map(whole)
+            }
             (&Method::GET, path) if path == edges::PATH || path.starts_with(leader::PATH) => {
                 let token = head
                     .headers
@@ -361,7 +366,13 @@ impl Server {
                     .and_then(|service| service.split_once('/'))
                 {
                     Some((namespace, name)) => to_json(&mesh.callers(&Name::new(namespace, name)).await),
-                    None => to_json(&mesh.overview(&self.client).await),
+                    None => {
+                        let past = head
+                            .uri
+                            .query()
+                            .and_then(|query| query.strip_prefix(edges::HISTORY_QUERY));
+                        to_json(&mesh.overview(&self.client, past).await)
+                    }
                 }
                 .map(whole)
             }

@@ -1,11 +1,13 @@
-//! Decides which calls fail, and follows them down to the likely cause. Pure.
+//! Follows failing calls down to the likely cause. Pure.
+//!
+//! Whether calls fail is decided by the `status` of their callers. The counts only tell in which way, and what explains what.
 //!
 //! A Service in trouble blames the Services that its own workloads fail to call, or spend their time waiting for. A likely cause
 //! is one that has nobody to blame. Where Services blame each other in a cycle that has no way out, one of them is chosen.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_link::traffic::{Outcomes, Pace};
+use bellwether_link::traffic::{Outcomes, Pace, Verdict, is_often_rejected};
 
 use super::{Call, Cause, Service, Traffic};
 
@@ -20,34 +22,34 @@ pub(super) struct Evidence {
     pub(super) current: Outcomes,
     /// The last known calls, which may be minutes old.
     pub(super) latest: Outcomes,
+    pub(super) verdict: Verdict,
     pub(super) pace: Pace,
+    /// Requests or connections that wait for a response now.
+    pub(super) waiting: u64,
     pub(super) lacks_pods: bool,
-}
-
-/// True for five calls that are at least 5 % of all, and for three that are at least half.
-pub(super) const fn is_significant(count: u64, of: u64) -> bool {
-    (count >= 5 && count >= of.div_ceil(20)) || (count >= 3 && count >= of.div_ceil(2))
+    /// True if the caller finds the pods of the Service by itself.
+    pub(super) is_by_address: bool,
+    /// True if the egress policy refuses the calls.
+    pub(super) is_denied: bool,
 }
 
 impl Evidence {
-    fn trouble(&self, calls: &Outcomes) -> Option<Cause> {
-        // One failure is enough here, because the next call cannot succeed either.
-        if self.lacks_pods && (calls.failed > 0 || calls.cancelled > 0) {
-            return Some(Cause::NoPods);
+    fn trouble(&self, calls: &Outcomes, is_failing: bool) -> Option<Cause> {
+        if self.is_denied {
+            return Some(Cause::Denied);
         }
-        match self.pace {
-            Pace::Overloaded => return Some(Cause::Overloaded),
-            Pace::Hanging => return Some(Cause::Timeouts),
-            _ => {}
+        // To the caller's `status`, a TCP connection that a policy resets is a failure like any other.
+        let is_only_refused = calls.denied > 0 && calls.failed == 0 && self.pace == Pace::Normal;
+        if !is_failing || is_only_refused {
+            return (is_failing || is_often_rejected(calls.denied, calls.requests)).then_some(Cause::Refused);
         }
-        if is_significant(calls.failed, calls.requests) {
-            return Some(commonest_failure(calls));
-        }
-        // Clients cancel some requests for reasons of their own, but hardly most of them.
-        if calls.cancelled >= 10 && calls.cancelled > calls.requests / 2 {
-            return Some(Cause::Timeouts);
-        }
-        is_significant(calls.denied, calls.requests).then_some(Cause::Refused)
+        Some(match self.pace {
+            _ if self.lacks_pods => Cause::NoPods,
+            Pace::Overloaded => Cause::Overloaded,
+            Pace::Hanging => Cause::Timeouts,
+            _ if calls.failed == 0 => Cause::Timeouts,
+            _ => commonest_failure(calls),
+        })
     }
 }
 
@@ -76,17 +78,25 @@ struct Link<'a> {
 impl Link<'_> {
     /// The trouble of the called Service, if this call explains the trouble of `caller`.
     fn explains(&self, caller: &Service, is_cut_off: bool) -> Option<Cause> {
+        let evidence = self.evidence;
         let last_known = match is_cut_off {
-            true => self.evidence.trouble(&self.evidence.latest),
+            true => evidence.trouble(&evidence.latest, evidence.verdict != Verdict::Fine),
             false => None,
         };
-        let failing = self.call.trouble.or(last_known);
+        // The name of a headless Service without pods does not resolve, so no call is made that could fail.
+        let is_gone = evidence.lacks_pods && evidence.is_by_address;
+        let failing = (self.call.trouble.or(last_known))
+            .or(is_gone.then_some(Cause::NoPods))
+            .or(self.is_given_up_for(caller).then_some(Cause::Timeouts));
         match caller.trouble? {
             // These calls never reached the application, so nothing that it calls is to blame.
-            Cause::NoPods | Cause::Refused | Cause::Unreachable => None,
+            Cause::NoPods | Cause::Denied | Cause::Refused | Cause::Unreachable => None,
             // Overload is noticed where clients give up, but the queue is where the time goes.
             Cause::Overloaded if self.holds_up(caller) => Some(more_specific(failing, Cause::Overloaded)),
             Cause::Timeouts | Cause::Slow if self.holds_up(caller) => failing.or(Some(Cause::Slow)),
+            Cause::Overloaded | Cause::Timeouts | Cause::Slow if self.is_stuck() => {
+                failing.or(Some(Cause::Timeouts))
+            }
             Cause::Overloaded | Cause::Timeouts | Cause::Slow | Cause::Errors => failing,
         }
     }
@@ -96,7 +106,20 @@ impl Link<'_> {
         let (own, theirs) = (&self.call.figures, &caller.figures);
         let served = theirs.requests_per_second * theirs.success_rate.unwrap_or(0.0);
         let slow = SLOW_MS.max(theirs.p50_ms.unwrap_or(0.0) / 2.0);
-        own.p95_ms.is_some_and(|time| time >= slow) && own.requests_per_second >= served / 4.0
+        let rate = own.requests_per_second.max(own.responses_per_second);
+        own.p95_ms.is_some_and(|time| time >= slow) && rate >= served / 4.0
+    }
+
+    /// True if the caller gives this call up about as often as it fails its own clients.
+    fn is_given_up_for(&self, caller: &Service) -> bool {
+        let theirs = &caller.figures;
+        let failures = theirs.requests_per_second * (1.0 - theirs.success_rate.unwrap_or(1.0));
+        failures > 0.0 && self.call.figures.abandoned_per_second >= failures / 2.0
+    }
+
+    /// True if several waits last and none has ended, as when all connections of a pool wait for one lock.
+    fn is_stuck(&self) -> bool {
+        self.evidence.waiting >= 2 && self.call.figures.responses_per_second <= 0.0
     }
 }
 
@@ -110,14 +133,18 @@ pub(super) fn judge(traffic: &mut Traffic, evidence: &[Evidence]) {
     let indices: BTreeMap<&str, usize> = services.iter().map(|service| &*service.name).zip(0..).collect();
     let mut links = Vec::new();
     for (call, evidence) in calls.iter_mut().zip(evidence) {
-        call.trouble = evidence.trouble(&evidence.current);
+        call.trouble = evidence.trouble(&evidence.current, evidence.verdict == Verdict::Failing);
         if let Some(&to) = indices.get(&*call.to) {
             links.push(Link { call, evidence, to });
         }
     }
     for link in &links {
         // A policy that keeps one caller out is doing its job, unless that caller's own clients turn out to suffer.
-        if let Some(cause) = link.call.trouble.filter(|cause| *cause != Cause::Refused) {
+        if let Some(cause) = link
+            .call
+            .trouble
+            .filter(|cause| !matches!(cause, Cause::Refused | Cause::Denied))
+        {
             services[link.to].trouble = Some(more_specific(services[link.to].trouble, cause));
         }
     }
@@ -128,8 +155,12 @@ pub(super) fn judge(traffic: &mut Traffic, evidence: &[Evidence]) {
 /// Returns the Services that each one blames. Those are in trouble from then on, and may blame others in turn.
 fn pass_blame(services: &mut [Service], links: &[Link<'_>]) -> Vec<Vec<usize>> {
     let mut by_workload = BTreeMap::<&str, Vec<&Link<'_>>>::new();
+    let mut backends = BTreeMap::<&str, Vec<&Link<'_>>>::new();
     let mut behind_breaker = BTreeSet::new();
     for link in links {
+        if let Some(via) = &link.call.via {
+            backends.entry(via).or_default().push(link);
+        }
         by_workload.entry(&link.call.from).or_default().push(link);
         if link.call.open_breakers > 0 || link.evidence.current.breaker_open > 0 {
             behind_breaker.insert(link.to);
@@ -148,8 +179,10 @@ fn pass_blame(services: &mut [Service], links: &[Link<'_>]) -> Vec<Vec<usize>> {
             .iter()
             .filter_map(|workload| by_workload.get(&**workload))
             .flatten();
+        let routed = backends.get(&*service.name).into_iter().flatten();
         let found: Vec<_> = own
             .filter_map(|link| Some((link.to, link.explains(service, is_cut_off)?)))
+            .chain(routed.filter_map(|link| Some((link.to, link.call.trouble?))))
             .collect();
         blamed[index] = found.iter().map(|(to, _)| *to).collect();
         for (to, cause) in found {

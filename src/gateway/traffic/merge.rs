@@ -2,16 +2,21 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_link::traffic::{Latency, Outbound, Outcomes, Pace, Protocol, TrafficReport};
+use bellwether_link::traffic::{
+    Addressed, EgressState, Latency, Outbound, Outcomes, Pace, Protocol, TrafficReport, Verdict,
+    is_often_rejected,
+};
 use bellwether_translate::Name;
 
 use super::cause::{self, Evidence};
-use super::{Call, Cause, Figures, Problem, Service, Traffic};
+use super::{Call, Cause, Figures, Kind, Problem, Service, Traffic};
 
 /// Greatest number of problems that are shown for a Service.
 const MAX_PROBLEMS: usize = 6;
 /// A caller that was served within this time shows that a policy does not refuse everybody.
 const SERVED_SECONDS: u64 = 60;
+/// For how long a row is shown after its last call.
+const IDLE_SECONDS: u64 = 300;
 
 /// A report, with the identity that the controller has verified for its pod.
 pub(crate) struct Sidecar<'a> {
@@ -20,12 +25,45 @@ pub(crate) struct Sidecar<'a> {
     pub(crate) account: String,
     /// `NAMESPACE/WORKLOAD`
     pub(crate) workload: String,
+    pub(crate) is_gateway: bool,
     pub(crate) report: &'a TrafficReport,
 }
 
-/// A Service, as the API server describes it.
+/// True for what a sidecar may report as an outside host. It has no slash, so it cannot pass for a Service.
+pub(crate) fn is_outside_host(name: &str) -> bool {
+    let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.:".contains(&byte);
+    name == "(other)" || (!name.is_empty() && name.bytes().all(is_plain))
+}
+
+/// True if the `status` of the reporting pod says that users suffer from these calls.
+pub(super) fn is_failing(report: &TrafficReport, row: &Outbound) -> bool {
+    if report.has_verdicts {
+        return row.verdict == Verdict::Failing;
+    }
+    let mut about_it = report
+        .problems
+        .iter()
+        .filter(|(service, _)| service.as_ref() == Some(&row.service));
+    about_it.any(|(_, problem)| problem.hurts())
+}
+
+/// The number of calls from which a success rate is made, and of those that did not succeed. A pooled TCP connection carries many
+/// exchanges, and one that is given up must not outweigh them.
+pub(super) fn judged_calls(row: &Outbound, recent: &Outcomes) -> (u64, u64) {
+    if row.protocol == Protocol::Http {
+        return (recent.requests, recent.unsuccessful());
+    }
+    let unsuccessful = [recent.failed, recent.denied, recent.cancelled]
+        .into_iter()
+        .fold(0, u64::saturating_add);
+    let exchanges = row.activity.recent.latency.count().saturating_add(unsuccessful);
+    (recent.requests.max(exchanges), unsuccessful)
+}
+
+/// A Service or workload, as the API server describes it.
 #[derive(Default)]
 pub(crate) struct Target {
+    pub(crate) kind: Kind,
     pub(crate) ready_pods: usize,
     pub(crate) backends: BTreeMap<Name, Backend>,
 }
@@ -66,7 +104,7 @@ impl<'a> ServedPort<'a> {
     fn refuses_everybody(&self) -> bool {
         let mut all = Outcomes::default();
         self.callers.values().for_each(|(current, _)| all.merge(current));
-        !self.serves_somebody && cause::is_significant(all.denied, all.requests)
+        !self.serves_somebody && is_often_rejected(all.denied, all.requests)
     }
 
     /// A caller sees only a 403 or a reset. These count as denied if the called sidecars confirm that they have denied its account.
@@ -88,7 +126,10 @@ impl<'a> ServedPort<'a> {
 #[derive(Default)]
 struct Rates {
     requests: f64,
+    judged: f64,
     unsuccessful: f64,
+    responses: f64,
+    abandoned: f64,
     retries: f64,
     refusals: f64,
     latency: Latency,
@@ -99,7 +140,11 @@ impl Rates {
         let rate = |count: u64| count as f64 / seconds.max(1.0);
         let refusals = [recent.denied, recent.limited, recent.shed, recent.breaker_open];
         self.requests += rate(recent.requests);
-        self.unsuccessful += rate(recent.unsuccessful());
+        let (judged, unsuccessful) = judged_calls(row, recent);
+        self.judged += rate(judged);
+        self.unsuccessful += rate(unsuccessful);
+        self.responses += rate(row.activity.recent.latency.count());
+        self.abandoned += rate(recent.cancelled);
         self.retries += rate(row.activity.recent.retries);
         self.refusals += refusals.into_iter().map(rate).sum::<f64>();
         self.latency.merge(&row.activity.recent.latency);
@@ -110,23 +155,29 @@ impl Rates {
         let quantile = |share| self.latency.quantile(share).map(rounded);
         Figures {
             requests_per_second: rounded(self.requests),
-            success_rate: (self.requests > 0.0).then(|| rounded(1.0 - self.unsuccessful / self.requests)),
+            success_rate: (self.judged > 0.0).then(|| rounded(1.0 - self.unsuccessful / self.judged)),
             p50_ms: quantile(0.5),
             p95_ms: quantile(0.95),
             p99_ms: quantile(0.99),
             retries_per_second: rounded(self.retries),
             refusals_per_second: rounded(self.refusals),
+            responses_per_second: rounded(self.responses),
+            abandoned_per_second: rounded(self.abandoned),
         }
     }
 }
+
+/// The calling workload, the port, and the Service that has routed the calls here.
+type CallKey<'a> = (&'a str, u16, Option<&'a str>);
 
 /// A Service while the reports are added up.
 struct ServiceSum<'a> {
     service: Service,
     ports: BTreeMap<u16, ServedPort<'a>>,
+    /// The port of the Service for each port of its containers.
+    service_ports: BTreeMap<u16, u16>,
     rates: Rates,
-    /// By workload and port.
-    calls: BTreeMap<(&'a str, u16), (Call, Rates, Evidence)>,
+    calls: BTreeMap<CallKey<'a>, (Call, Rates, Evidence)>,
 }
 
 impl<'a> ServiceSum<'a> {
@@ -134,11 +185,14 @@ impl<'a> ServiceSum<'a> {
     fn new(name: &str, target: &Target, sidecars: &BTreeMap<&Name, &Sidecar<'a>>) -> Self {
         let mut service = Service {
             name: name.to_owned(),
+            kind: target.kind,
             ready_pods: target.ready_pods,
             ..Service::default()
         };
         let mut ports = BTreeMap::<u16, ServedPort<'_>>::new();
+        let mut service_ports = BTreeMap::new();
         for (pod, backend) in &target.backends {
+            service_ports.extend(backend.ports.iter().map(|(port, own_port)| (*own_port, *port)));
             service.workloads.insert(backend.workload.clone());
             let Some(sidecar) = sidecars.get(pod) else {
                 continue;
@@ -152,10 +206,13 @@ impl<'a> ServiceSum<'a> {
         service.problems.truncate(MAX_PROBLEMS / 2);
         let callers = ports.values().flat_map(|port| &port.callers);
         service.refused_callers = callers
-            .filter(|(_, (_, latest))| cause::is_significant(latest.denied, latest.requests))
+            .filter(|(_, (_, latest))| is_often_rejected(latest.denied, latest.requests))
             .map(|(account, _)| (*account).to_owned())
             .collect();
-        if ports.values().any(ServedPort::refuses_everybody) {
+        // The clients of a Gateway report nothing, so its outage would otherwise look like a quiet hour.
+        if target.kind == Kind::Gateway && target.ready_pods == 0 {
+            service.trouble = Some(Cause::NoPods);
+        } else if ports.values().any(ServedPort::refuses_everybody) {
             service.trouble = Some(Cause::Refused);
         } else if ports.values().any(|port| port.is_overloaded) {
             service.trouble = Some(Cause::Overloaded);
@@ -163,29 +220,69 @@ impl<'a> ServiceSum<'a> {
         Self {
             service,
             ports,
+            service_ports,
             rates: Rates::default(),
             calls: BTreeMap::new(),
         }
     }
 
-    fn add(&mut self, caller: &'a Sidecar<'_>, row: &Outbound) {
-        let port = self.ports.entry(row.port).or_default();
-        let confirmed = |seen| port.confirm_denials(&caller.account, row, seen);
+    fn add(&mut self, caller: &'a Sidecar<'_>, row: &'a Outbound) {
+        let lacks_pods = matches!(self.service.kind, Kind::Service | Kind::Gateway)
+            && self.service.ready_pods == 0
+            && !row.is_rerouted;
+        // A sidecar goes on reporting the pods that it has called, in case they have all gone. Otherwise the row is of no interest.
+        if row.activity.idle_seconds >= IDLE_SECONDS
+            && row.addressed == Addressed::PodOfService
+            && !lacks_pods
+        {
+            return;
+        }
+        let number = match row.addressed {
+            Addressed::PodOfService => self.service_ports.get(&row.port).copied().unwrap_or(row.port),
+            Addressed::Service | Addressed::Pod | Addressed::Outside => row.port,
+        };
+        let port = self.ports.entry(number).or_default();
+        let confirmed = |seen| match row.addressed {
+            Addressed::Outside => seen,
+            Addressed::Service | Addressed::PodOfService | Addressed::Pod => {
+                port.confirm_denials(&caller.account, row, seen)
+            }
+        };
         let recent = confirmed(row.activity.recent.outcomes);
-        let (call, rates, evidence) = self.calls.entry((&caller.workload, row.port)).or_default();
+        let (call, rates, evidence) = self
+            .calls
+            .entry((&caller.workload, row.port, row.via.as_deref()))
+            .or_default();
         self.rates.add(row, &recent, caller.report.seconds);
         rates.add(row, &recent, caller.report.seconds);
+        call.from_gateway = caller.is_gateway;
         call.protocol = row.protocol;
         call.open_breakers = call.open_breakers.saturating_add(row.open_breakers);
         // Each calling pod ejects the same endpoints for itself.
         call.ejected_endpoints = call.ejected_endpoints.max(row.ejected_endpoints);
-        evidence.current.merge(&confirmed(row.activity.current()));
+        call.egress = call.egress.into_iter().chain(row.egress).min();
+        let current = confirmed(row.activity.current());
+        evidence.current.merge(&current);
         evidence.latest.merge(&confirmed(row.activity.latest()));
         evidence.pace = match port.is_overloaded {
             true => Pace::Overloaded,
             false => evidence.pace.min(row.pace),
         };
-        evidence.lacks_pods |= self.service.ready_pods == 0 && !row.is_rerouted;
+        evidence.verdict = evidence.verdict.min(match row.verdict {
+            _ if port.is_overloaded || is_failing(caller.report, row) => Verdict::Failing,
+            // A sidecar of 0.4.0 keeps no verdict about old calls.
+            _ if !caller.report.has_verdicts
+                && row.activity.ends_in_failure
+                && row.activity.earlier.failed > 0 =>
+            {
+                Verdict::FailedLast
+            }
+            verdict => verdict,
+        });
+        evidence.is_denied |= row.egress == Some(EgressState::Denied) && current.denied > 0;
+        evidence.waiting = evidence.waiting.saturating_add(row.waiting);
+        evidence.lacks_pods |= lacks_pods;
+        evidence.is_by_address |= row.addressed == Addressed::PodOfService;
         add_problems(&mut self.service.problems, caller, Some(&row.service));
     }
 }
@@ -204,13 +301,19 @@ fn add_problems(problems: &mut Vec<Problem>, sidecar: &Sidecar<'_>, about: Optio
 }
 
 impl Traffic {
-    /// `targets` has the Services by `NAMESPACE/NAME`. Calls to any other are dropped, so a pod cannot invent a Service.
-    pub(crate) fn merge(sidecars: &[Sidecar<'_>], targets: &BTreeMap<String, Target>) -> Self {
+    /// `target_of` names what a row has called, which `targets` describes. Other rows are dropped, so a pod cannot invent a Service.
+    pub(crate) fn merge(
+        sidecars: &[Sidecar<'_>],
+        targets: &BTreeMap<String, Target>,
+        target_of: impl Fn(&Outbound) -> Option<String>,
+    ) -> Self {
         let by_pod = sidecars.iter().map(|sidecar| (sidecar.pod, sidecar)).collect();
-        let mut rows = BTreeMap::<&str, Vec<_>>::new();
+        let mut rows = BTreeMap::<String, Vec<_>>::new();
         for sidecar in sidecars {
             for row in &sidecar.report.outbound {
-                rows.entry(&row.service).or_default().push((sidecar, row));
+                if let Some(name) = target_of(row) {
+                    rows.entry(name).or_default().push((sidecar, row));
+                }
             }
         }
         let mut traffic = Self::default();
@@ -223,10 +326,11 @@ impl Traffic {
             if sum.calls.is_empty() && sum.service.trouble.is_none() {
                 continue;
             }
-            for ((from, port), (call, rates, evidence)) in sum.calls {
+            for ((from, port, via), (call, rates, evidence)) in sum.calls {
                 traffic.calls.push(Call {
                     from: from.to_owned(),
                     to: name.clone(),
+                    via: via.filter(|via| targets.contains_key(*via)).map(str::to_owned),
                     port,
                     figures: rates.figures(),
                     ..call

@@ -1,13 +1,16 @@
 //! The traffic view: what callers see of each Service, and which Service is the likely cause when calls fail.
 //!
-//! The controller adds up the sidecars' reports (`merge`) and judges the result (`cause`). A command then narrows the view to the
+//! The controller adds up the reports of sidecars and Gateways (`merge`), and follows their verdicts to the likely cause (`cause`).
+//! A command then narrows the view to the
 //! namespaces that its user has asked for and may see (`scope`). Because the judgement comes first, every command and every user
 //! gets the same cause.
 //!
 //! These types are the `traffic` field of `edges --json`, so fields may be added but not changed.
 
 mod cause;
+mod history;
 mod merge;
+mod names;
 mod scope;
 #[cfg(test)]
 mod tests;
@@ -15,11 +18,12 @@ mod text;
 
 use std::collections::BTreeSet;
 
-use bellwether_link::traffic::{Protocol, StatusProblem};
+use bellwether_link::traffic::{EgressState, Protocol, StatusProblem};
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::merge::{Backend, Sidecar, Target};
-pub(crate) use self::scope::{OLD_CONTROLLER, Source};
+pub(crate) use self::history::{EdgeHistory, History, OutsideCall, Recorded};
+pub(crate) use self::merge::{Backend, Sidecar, Target, is_outside_host};
+pub(crate) use self::scope::{OLD_CONTROLLER, Past, Source};
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -32,24 +36,33 @@ pub(crate) struct Traffic {
     pub(crate) hidden_causes: usize,
     /// Sentences that say why the view is incomplete. They contain no names.
     pub(crate) notes: Vec<String>,
+    /// Empty unless it was asked for.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) history: Vec<EdgeHistory>,
 }
 
-/// The calls of one workload to one port of a Service. On a TCP port, a request is a new connection.
+/// The calls of one workload to one port of a Service, of a workload or of an outside host. On a TCP port, a request is a new
+/// connection.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Call {
     /// `NAMESPACE/WORKLOAD`
     pub(crate) from: String,
-    /// `NAMESPACE/SERVICE`
+    /// True if that is the workload of a Gateway.
+    pub(crate) from_gateway: bool,
+    /// The name of a [`Service`].
     pub(crate) to: String,
+    /// The Service whose routes have sent these calls to `to`. Its own row counts them too.
+    pub(crate) via: Option<String>,
     pub(crate) port: u16,
     pub(crate) protocol: Protocol,
     #[serde(flatten)]
     pub(crate) figures: Figures,
     pub(crate) open_breakers: u32,
     pub(crate) ejected_endpoints: u32,
-    /// Why these calls fail, if enough of them do.
+    /// Why these calls fail, if the `status` of a caller says that they do.
     pub(crate) trouble: Option<Cause>,
+    pub(crate) egress: Option<EgressState>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -64,13 +77,18 @@ pub(crate) struct Figures {
     pub(crate) retries_per_second: f64,
     /// Requests that an access policy, a rate limit, load shedding or a circuit breaker has turned away.
     pub(crate) refusals_per_second: f64,
+    /// Responses of the server. On a TCP port, these are its first bytes after the client has sent something.
+    pub(crate) responses_per_second: f64,
+    /// Waits for a response that the client has given up.
+    pub(crate) abandoned_per_second: f64,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Service {
-    /// `NAMESPACE/SERVICE`
+    /// `NAMESPACE/NAME`, or an outside host, which has no slash.
     pub(crate) name: String,
+    pub(crate) kind: Kind,
     /// The workloads behind it, named as in [`Call::from`].
     pub(crate) workloads: BTreeSet<String>,
     pub(crate) ready_pods: usize,
@@ -88,6 +106,20 @@ pub(crate) struct Service {
     pub(crate) problems: Vec<Problem>,
 }
 
+/// What is called.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Kind {
+    /// Pods that are called on a port which no Service has.
+    Workload,
+    Outside,
+    /// The Service of a Gateway's own pods.
+    Gateway,
+    #[default]
+    #[serde(other)]
+    Service,
+}
+
 /// A problem in the `status` of a pod that calls a Service or belongs to it.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -103,6 +135,8 @@ pub(crate) struct Problem {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Cause {
     NoPods,
+    /// By the egress policy.
+    Denied,
     Refused,
     Overloaded,
     Unreachable,

@@ -11,11 +11,31 @@ use serde_json::json;
 use super::Traffic;
 use crate::Result;
 use crate::control::api::{self, Write};
-use crate::edges::{Overview, PATH, Viewer, find_controller};
+use crate::edges::{HISTORY_QUERY, Overview, PATH, Viewer, find_controller};
 
 pub(crate) const OLD_CONTROLLER: &str =
     "the controller is older than this command and does not collect the callers' traffic; upgrade its chart";
 const PARALLEL_REVIEWS: usize = 16;
+
+/// Whether the history and the outside hosts are wanted, which make the response much larger.
+#[derive(Clone, Copy)]
+pub(crate) enum Past {
+    Omitted,
+    Included,
+}
+
+/// A namespace that can be put into a query as it is.
+fn checked(namespace: &str) -> Result<&str> {
+    match namespace
+        .bytes()
+        .all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    {
+        true => Ok(namespace),
+        false => Err(format!(
+            "{namespace:?} is not the name of a namespace; `kubectl get namespaces` lists them"
+        )),
+    }
+}
 
 /// A controller, which is queried with the user's Kubernetes rights.
 pub(crate) struct Source {
@@ -36,15 +56,23 @@ impl Source {
         })
     }
 
+    /// The view with its history.
     pub(crate) async fn fetch(&self, namespace: Option<&str>) -> Result<Traffic> {
-        let overview = self.overview(namespace).await?;
+        let overview = self.overview(namespace, Past::Included).await?;
         overview.traffic.ok_or_else(|| OLD_CONTROLLER.to_owned())
     }
 
     /// Neither the token nor the rights are kept, so a right that is withdrawn ends with the next call.
-    pub(crate) async fn overview(&self, namespace: Option<&str>) -> Result<Overview> {
+    pub(crate) async fn overview(&self, namespace: Option<&str>, past: Past) -> Result<Overview> {
         let viewer = Viewer::new(&self.client, Some(self.controller.clone())).await?;
-        let mut overview: Overview = viewer.get(PATH).await?;
+        let path = match past {
+            Past::Omitted => PATH.to_owned(),
+            Past::Included => format!(
+                "{PATH}?{HISTORY_QUERY}{}",
+                checked(namespace.unwrap_or_default())?
+            ),
+        };
+        let mut overview: Overview = viewer.get(&path).await?;
         if let Some(namespace) = namespace {
             overview.keep_only(namespace);
         }
@@ -64,7 +92,7 @@ impl Source {
     }
 
     /// An empty name stands for all namespaces.
-    async fn may_list_pods(&self, namespace: &str) -> Result<bool> {
+    pub(crate) async fn may_list_pods(&self, namespace: &str) -> Result<bool> {
         let review = json!({
             "apiVersion": "authorization.k8s.io/v1",
             "kind": "SelfSubjectAccessReview",
@@ -96,7 +124,7 @@ impl Traffic {
         let mut kept: BTreeSet<String> = own.cloned().collect();
         let (mut calls, mut others): (Vec<_>, Vec<_>) = std::mem::take(&mut self.calls)
             .into_iter()
-            .partition(|call| is_in(&call.from) || is_in(&call.to));
+            .partition(|call| is_in(&call.from) || is_in(&call.to) || call.via.as_deref().is_some_and(is_in));
         let mut followed = 0;
         while followed < calls.len() {
             kept.extend(calls[followed..].iter().map(|call| call.to.clone()));
@@ -107,6 +135,9 @@ impl Traffic {
                 workloads.contains(&call.from) && troubled_names.contains(&call.to)
             }));
         }
+        let shown = BTreeSet::from_iter(calls.iter().map(|call| (&call.from, &call.to)));
+        self.history
+            .retain(|edge| is_in(&edge.from) || is_in(&edge.to) || shown.contains(&(&edge.from, &edge.to)));
         self.calls = calls;
         self.services.retain(|service| kept.contains(&service.name));
     }
@@ -116,15 +147,36 @@ impl Traffic {
             let pods = service.problems.iter().map(|problem| &problem.pod);
             pods.chain(&service.refused_callers).chain([&service.name])
         });
-        let names = of_services.chain(self.calls.iter().map(|call| &call.from));
-        names.map(|name| namespace_of(name).to_owned()).collect()
+        let of_history = self.history.iter().flat_map(|edge| [&edge.from, &edge.to]);
+        let names = of_services
+            .chain(self.calls.iter().map(|call| &call.from))
+            .chain(of_history);
+        let namespaces = names
+            .map(|name| namespace_of(name))
+            .filter(|namespace| !namespace.is_empty());
+        namespaces.map(str::to_owned).collect()
     }
 
     /// Removes every name of another namespace. Only numbers remain, so that `check` does not pass for lack of rights.
     pub(super) fn hide_all_but(&mut self, visible: &BTreeSet<String>) {
-        let is_visible = |name: &String| visible.contains(namespace_of(name));
-        self.calls
-            .retain(|call| is_visible(&call.from) && is_visible(&call.to));
+        // An outside host belongs to no namespace, and may be seen by those who may see one of its callers.
+        let ends = self.calls.iter().map(|call| (&call.from, &call.to));
+        let ends = ends.chain(self.history.iter().map(|edge| (&edge.from, &edge.to)));
+        let outside = ends.filter(|(from, to)| !to.contains('/') && visible.contains(namespace_of(from)));
+        let hosts = BTreeSet::from_iter(outside.map(|(_, to)| to.clone()));
+        let is_visible = |name: &String| visible.contains(namespace_of(name)) || hosts.contains(name);
+        self.calls.retain(|call| {
+            [&call.from, &call.to]
+                .into_iter()
+                .chain(&call.via)
+                .all(is_visible)
+        });
+        self.history.retain(|edge| {
+            [&edge.from, &edge.to]
+                .into_iter()
+                .chain(&edge.via)
+                .all(is_visible)
+        });
         for hidden in self.services.extract_if(.., |service| !is_visible(&service.name)) {
             self.hidden_services += 1;
             self.hidden_causes += usize::from(hidden.likely_cause);

@@ -14,6 +14,8 @@ struct Mesh {
     /// By pod, whose first letter is its workload.
     reports: BTreeMap<&'static str, Value>,
     without_pods: &'static str,
+    /// The pods whose sidecars are of 0.4.0, and report no verdicts.
+    outdated: &'static [&'static str],
 }
 
 fn full(pod: &str) -> String {
@@ -57,11 +59,25 @@ impl Mesh {
     }
 
     fn call(&mut self, from: &'static str, to: &str, activity: &Value) -> &mut Value {
+        // This stands for the caller's `status`.
+        let failed = activity["recent"]["outcomes"]["failed"].as_u64().unwrap_or(0);
+        let verdict = match activity["ends_in_failure"] == true {
+            true => "failed_last",
+            false if failed >= 5 => "failing",
+            false => "fine",
+        };
         self.push(
             from,
             "outbound",
-            json!({ "service": full(to), "port": 80, "activity": activity }),
+            json!({ "service": full(to), "port": 80, "activity": activity, "verdict": verdict }),
         )
+    }
+
+    fn call_outside(&mut self, from: &'static str, host: &str, activity: &Value) -> &mut Value {
+        let row = self.call(from, "x", activity);
+        row["service"] = host.into();
+        row["addressed"] = "outside".into();
+        row
     }
 
     fn denies(&mut self, pod: &'static str, peer: &str, percent: u64) {
@@ -74,16 +90,16 @@ impl Mesh {
 
     fn view(&self) -> Traffic {
         let read = |(pod, report): (&&str, &Value)| {
-            (
-                Name::new(&pod[..1], pod),
-                TrafficReport::deserialize(report).unwrap(),
-            )
+            let mut report = TrafficReport::deserialize(report).unwrap();
+            report.has_verdicts = !self.outdated.contains(pod);
+            (Name::new(&pod[..1], pod), report)
         };
         let reports: Vec<_> = self.reports.iter().map(read).collect();
         let sidecars = reports.iter().map(|(pod, report)| Sidecar {
             pod,
             account: full(&pod.name),
             workload: full(&pod.name),
+            is_gateway: false,
             report,
         });
         let targets = ["a", "b", "c", "d"].map(|name| {
@@ -98,7 +114,17 @@ impl Mesh {
             }
             (full(name), target)
         });
-        Traffic::merge(&Vec::from_iter(sidecars), &targets.into())
+        let mut targets = BTreeMap::from(targets);
+        targets.insert(
+            "pay.example".into(),
+            Target {
+                kind: Kind::Outside,
+                ..Target::default()
+            },
+        );
+        Traffic::merge(&Vec::from_iter(sidecars), &targets, |row| {
+            Some(row.service.clone())
+        })
     }
 
     fn causes(&self) -> String {
@@ -138,11 +164,15 @@ fn the_deepest_failing_service_is_the_cause() {
 #[test]
 fn overload_is_followed_to_where_the_time_goes() {
     let mut mesh = Mesh::default();
-    mesh.call("w", "a", &taking(500))["pace"] = "overloaded".into();
+    let row = mesh.call("w", "a", &taking(500));
+    row["pace"] = "overloaded".into();
+    row["verdict"] = "failing".into();
     mesh.call("a", "b", &taking(500));
     mesh.call("b", "c", &taking(5));
     assert_eq!(mesh.causes(), "b/b is overloaded");
-    mesh.call("b", "d", &taking(30_000))["activity"]["recent"]["outcomes"]["requests"] = 1.into();
+    let one =
+        json!({ "recent": { "outcomes": { "requests": 1 }, "latency": [[30_000_000, 60_000_000, 1]] } });
+    mesh.call("b", "d", &one);
     assert_eq!(mesh.causes(), "b/b is overloaded", "a long poll is no bottleneck");
     mesh.push("c", "overloaded_ports", 8080.into());
     assert_eq!(mesh.causes(), "c/c is overloaded");
@@ -223,7 +253,7 @@ fn pods_with_different_windows_and_buckets_add_up() {
     let table = mesh.view().table();
     assert_eq!(
         Vec::from_iter(table[1].split_whitespace()).join(" "),
-        "w/w a/a:80 HTTP 40.0 50.0% 2.0ms 190ms 198ms 0.0 0.0 0 0"
+        "w/w a/a:80 HTTP 40.0 50.0% 2.0ms 190ms 198ms 0.0 0.0 0 0 0.0 -"
     );
 }
 
@@ -331,4 +361,110 @@ fn hidden_namespaces_leave_no_name_but_still_fail_the_check() {
         view.findings(),
         ["Failing Services in namespaces where you may not list pods: 1"]
     );
+}
+
+#[test]
+fn only_the_status_of_a_caller_says_whether_calls_fail() {
+    let mut mesh = Mesh::default();
+    mesh.call("w", "a", &failing())["verdict"] = "fine".into();
+    assert_eq!(mesh.causes(), "");
+    mesh.call("w", "b", &hundred(&["cancelled"], 1))["verdict"] = "failing".into();
+    assert_eq!(mesh.causes(), "b/b does not respond in time");
+}
+
+#[test]
+fn the_verdict_of_an_older_sidecar_is_read_from_its_problems() {
+    for (state, expected) in [("covered", ""), ("refusing", "a/a fails with errors")] {
+        let mut mesh = Mesh {
+            outdated: &["w"],
+            ..Mesh::default()
+        };
+        mesh.call("w", "a", &hundred(&["failed"], 1));
+        mesh.call("w", "b", &hundred(&[], 0));
+        mesh.push("w", "problems", json!(["a/a", { "state": state }]));
+        assert_eq!(mesh.causes(), expected);
+    }
+}
+
+#[test]
+fn an_outside_host_is_a_cause_and_is_seen_only_with_one_of_its_callers() {
+    let mut mesh = Mesh::failing_chain();
+    mesh.call_outside("c", "pay.example", &failing());
+    let mut view = mesh.view();
+    assert!(view.findings()[0].starts_with("Outside host pay.example fails with errors (likely cause)"));
+    view.hide_all_but(&["c".to_owned()].into());
+    assert!(json!(view).to_string().contains("pay.example"));
+    view.hide_all_but(&["a".to_owned()].into());
+    assert!(!json!(view).to_string().contains("pay.example"));
+}
+
+#[test]
+fn an_egress_denial_is_a_problem_only_if_it_breaks_a_service() {
+    let mut mesh = Mesh::default();
+    mesh.call_outside("a", "pay.example", &hundred(&["denied"], 100))["egress"] = "denied".into();
+    assert_eq!(mesh.causes(), "");
+    assert_eq!(
+        mesh.view().objections(),
+        ["An egress policy denies the calls of a/a to pay.example:80"]
+    );
+    mesh.call("w", "a", &failing());
+    assert_eq!(mesh.causes(), "pay.example is denied by an egress policy");
+}
+
+#[test]
+fn a_failing_canary_is_the_cause_of_its_services_trouble() {
+    let mut mesh = Mesh::default();
+    mesh.call("w", "a", &hundred(&["failed"], 30));
+    mesh.call("w", "b", &hundred(&[], 0))["via"] = "a/a".into();
+    assert_eq!(mesh.causes(), "a/a fails with errors");
+    mesh.call("w", "c", &failing())["via"] = "a/a".into();
+    assert_eq!(mesh.causes(), "c/c fails with errors");
+}
+
+#[test]
+fn a_database_that_status_cannot_judge_is_blamed_only_when_its_caller_suffers() {
+    let idle = json!({ "idle_seconds": 600 });
+    for (activity, more, without_pods, expected) in [
+        (
+            hundred(&["cancelled"], 30),
+            json!({}),
+            "",
+            "b/b does not respond in time",
+        ),
+        (
+            json!({}),
+            json!({ "waiting": 10 }),
+            "",
+            "b/b does not respond in time",
+        ),
+        (
+            idle.clone(),
+            json!({ "addressed": "pod_of_service" }),
+            "b",
+            "b/b has no ready pods",
+        ),
+        (
+            idle,
+            json!({ "addressed": "pod_of_service" }),
+            "",
+            "a/a does not respond in time",
+        ),
+        (
+            hundred(&["cancelled"], 1),
+            json!({ "waiting": 1 }),
+            "",
+            "a/a does not respond in time",
+        ),
+    ] {
+        let mut mesh = Mesh {
+            without_pods,
+            ..Mesh::default()
+        };
+        let row = mesh.call("a", "b", &activity).as_object_mut().unwrap();
+        row.insert("protocol".into(), "tcp".into());
+        row.extend(more.as_object().unwrap().clone());
+        assert_eq!(mesh.causes(), "");
+        mesh.call("w", "a", &hundred(&["failed", "timed_out"], 30));
+        assert_eq!(mesh.causes(), expected);
+    }
 }

@@ -1,6 +1,6 @@
-//! Notices that a Service falls behind while its clients still wait patiently. Pure.
+//! Tells overload from other kinds of trouble, once `status` has found that the callers of a Service suffer. Pure.
 //!
-//! Nothing has failed at that point, and overload protection engages only once clients give up. Two signs must come together:
+//! Overload protection engages only once clients give up, so it cannot tell at first. Two signs must come together:
 //! a growing number of open requests alone may be streams, and slow responses alone may be expensive requests.
 
 use std::collections::VecDeque;

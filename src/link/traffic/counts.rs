@@ -142,6 +142,15 @@ impl Latency {
         None
     }
 
+    /// Number of responses.
+    #[doc(hidden)]
+    pub fn count(&self) -> u64 {
+        self.0
+            .iter()
+            .map(|(.., count)| *count)
+            .fold(0, u64::saturating_add)
+    }
+
     pub(super) fn bound(&mut self) {
         keep_first(&mut self.0, MAX_BUCKETS);
     }

@@ -1,4 +1,4 @@
-//! What a sidecar reports about its traffic: its calls to Services, the callers that it admits, and its problems.
+//! What a sidecar reports about its traffic: its calls, the callers that it admits, and its problems.
 //!
 //! A report never says whose it is, because the controller takes that from the pod's token. Both ends call
 //! [`TrafficReport::bound`], so no pod can make the controller keep more than a fixed amount of it.
@@ -7,6 +7,9 @@ mod backlog;
 mod counts;
 mod window;
 
+use bellwether_core::status::Impact;
+#[doc(hidden)]
+pub use bellwether_core::status::is_often_rejected;
 use serde::{Deserialize, Serialize};
 
 pub use self::backlog::Backlog;
@@ -16,6 +19,8 @@ pub use self::window::{Activity, ActivityWindow};
 /// Greatest number of called ports in a report, and of callers.
 const MAX_ROWS: usize = 64;
 const MAX_PROBLEMS: usize = 8;
+/// Greatest number of ports of outside hosts. A sidecar knows no more than these.
+const MAX_OUTSIDE: usize = 130;
 /// Greatest length of a name or sentence, in bytes. It fits the longest `NAMESPACE/ACCOUNT`.
 const MAX_TEXT: usize = 320;
 
@@ -36,6 +41,13 @@ pub struct TrafficReport {
     pub problems: Vec<(Option<String>, StatusProblem)>,
     /// True if called ports or callers were left out.
     pub is_truncated: bool,
+    /// True if its rows say what `status` thinks of them. A sidecar of 0.4.0 says that only in `problems`.
+    #[doc(hidden)]
+    pub has_verdicts: bool,
+    /// The outside hosts that it has called since its start, each with a port.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub outside: Vec<(String, u16)>,
 }
 
 /// The calls to one port of a Service.
@@ -63,6 +75,70 @@ pub struct Outbound {
     /// True if routes send calls to other Services, so that this one needs no pods of its own.
     #[serde(skip_serializing_if = "is_default")]
     pub is_rerouted: bool,
+    /// How the calls were addressed, which also tells what `service` names.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub addressed: Addressed,
+    /// The Service whose routes have sent the calls to this one.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub via: Option<String>,
+    /// What `status` says about these calls.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub verdict: Verdict,
+    /// Number of requests or TCP connections that wait for a response.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub waiting: u64,
+    /// Set if the egress policy objects to these calls.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub egress: Option<EgressState>,
+}
+
+/// What the application has connected to.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Addressed {
+    /// A pod of the Service. The port is the container's.
+    PodOfService,
+    /// A pod whose port belongs to no Service. The row names the pod.
+    Pod,
+    /// An outside host. The row has its name or address.
+    Outside,
+    /// The Service's own address.
+    #[default]
+    #[serde(other)]
+    Service,
+}
+
+/// What `status` says about the calls of a row. The worst is first.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Verdict {
+    /// Users get errors or wait because of them.
+    Failing,
+    /// That was so at the last call, which is too long ago to describe the present.
+    FailedLast,
+    /// Neither of these.
+    #[default]
+    #[serde(other)]
+    Fine,
+}
+
+/// The objection of an egress policy.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum EgressState {
+    /// The calls are refused.
+    Denied,
+    /// A policy in audit mode would refuse them.
+    #[serde(other)]
+    WouldBeDenied,
 }
 
 /// The calls of one caller to one port of the pod. Only `requests` and `denied` are counted.
@@ -127,18 +203,32 @@ pub struct StatusProblem {
     pub you: String,
 }
 
+impl StatusProblem {
+    /// True if users get errors or wait, or did until a moment ago.
+    #[doc(hidden)]
+    pub fn hurts(&self) -> bool {
+        [Impact::Refusing, Impact::Waiting, Impact::Recovering]
+            .map(Impact::name)
+            .contains(&&*self.state)
+    }
+}
+
 impl TrafficReport {
     /// Cuts the report down to its limits. Rows with failures are kept first, and then the busiest.
     pub fn bound(&mut self) {
         self.is_truncated |= self.outbound.len().max(self.inbound.len()) > MAX_ROWS;
-        self.outbound.sort_by_key(|row| (row.pace, row.activity.rank()));
+        self.outbound
+            .sort_by_key(|row| (row.verdict, row.pace, row.activity.rank()));
         self.inbound.sort_by_key(|row| row.activity.rank());
         keep_first(&mut self.outbound, MAX_ROWS);
         keep_first(&mut self.inbound, MAX_ROWS);
         keep_first(&mut self.overloaded_ports, MAX_ROWS);
         keep_first(&mut self.problems, MAX_PROBLEMS);
+        keep_first(&mut self.outside, MAX_OUTSIDE);
+        self.outside.iter_mut().for_each(|(host, _)| shorten(host));
         for row in &mut self.outbound {
             shorten(&mut row.service);
+            row.via.iter_mut().for_each(shorten);
             row.activity.recent.latency.bound();
         }
         for row in &mut self.inbound {

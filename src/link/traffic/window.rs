@@ -47,10 +47,16 @@ impl Activity {
 
     /// The calls that describe the present. Earlier ones count only while failures go on.
     pub fn current(&self) -> Outcomes {
-        match self.ends_in_failure && self.idle_seconds < STANDING.as_secs() {
+        match self.ends_in_failure && self.is_fresh() {
             true => self.latest(),
             false => self.recent.outcomes,
         }
+    }
+
+    /// True if the last call is so recent that its failure would still describe the present.
+    #[doc(hidden)]
+    pub const fn is_fresh(&self) -> bool {
+        self.idle_seconds < STANDING.as_secs()
     }
 
     pub(super) fn rank(&self) -> Reverse<(u64, u64)> {
@@ -83,7 +89,7 @@ impl<K: Ord> ActivityWindow<K> {
         }
         self.times.push_back(now);
         for (key, counts) in calls {
-            if counts.outcomes != Outcomes::default() {
+            if counts.outcomes != Outcomes::default() || counts.latency.count() > 0 {
                 self.rows.entry(key).or_default().push_front((now, counts));
             }
         }
@@ -92,7 +98,7 @@ impl<K: Ord> ActivityWindow<K> {
             let mut newer_calls = 0;
             samples.retain(|(at, counts)| {
                 let is_needed = *at > start || (newer_calls < LATEST_CALLS && now < *at + KEPT);
-                newer_calls += counts.outcomes.requests;
+                newer_calls += counts.outcomes.requests.max(counts.latency.count());
                 is_needed
             });
             !samples.is_empty()

@@ -44,9 +44,17 @@ pub async fn read_server_name(mut io: Io) -> io::Result<(Io, Option<Box<str>>)> 
     }
 }
 
+/// The same for the first bytes of a connection that somebody else has read.
+pub fn server_name_in(bytes: &[u8]) -> Progress {
+    HelloReader::default().push(bytes)
+}
+
+/// What the first bytes of a connection say about the name that its client asks for.
 #[derive(Debug, PartialEq, Eq)]
-enum Progress {
+pub enum Progress {
+    /// Too little has arrived.
     NeedsMore,
+    /// The name, or none if the client sends none.
     Done(Option<Box<str>>),
 }
 

@@ -29,6 +29,7 @@ pub(super) async fn classify(
             io,
             is_http: is_http_port,
             role: None,
+            direct: None,
         }));
     };
     let protocol = match settings.is_inbound {

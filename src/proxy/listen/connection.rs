@@ -15,6 +15,7 @@ use bytes::BytesMut;
 
 use super::refusal::{ConnectionRefusal, ConnectionStep, RefusalCause};
 use super::{ConnectionPlace, ListenerCounts, capture, postgres, sni};
+use crate::outgoing::{OutgoingConnection, Screened};
 use crate::permit::{ConnectionPermit, RouteRefusal};
 use crate::{Frontend, Worker, tcp};
 use bellwether_cluster::connect;
@@ -24,7 +25,7 @@ use bellwether_net::wheel::Timer;
 use bellwether_net::{Io, PeerInfo};
 use bellwether_snapshot::Listener;
 use bellwether_snapshot::cell::World;
-use bellwether_snapshot::mesh::MeshConnection;
+use bellwether_snapshot::mesh::{DirectCall, MeshConnection};
 use bellwether_telemetry::{Side, TlsResult};
 use bellwether_wire::{Drain, LocalFuture, boxed, http1, http2};
 
@@ -145,6 +146,7 @@ async fn begin(
 ) -> Result<Rest, ConnectionRefusal> {
     let Accepted { mut io, mut peer } = *accepted;
     let mut role = None;
+    let mut direct = None;
     let mut sessions = listener.postgres().and_then(|_| listener.tcp.clone());
     if let Some(settings) = &listener.capture {
         let classified = Box::pin(capture::classify(&worker, &listener, settings, io, &mut peer));
@@ -162,9 +164,15 @@ async fn begin(
             .as_deref()
             .filter(|_| !entered.is_http)
             .and_then(|role| postgres::of_service(role, &listener, &source));
+        let mut outgoing = None;
+        match entered.direct.map(|screened| *screened) {
+            Some(Screened::Requests(call)) => direct = Some(Rc::new(call)),
+            Some(Screened::Bytes(connection)) => outgoing = Some(Rc::new(connection)),
+            None => {}
+        }
         if !entered.is_http && sessions.is_none() {
             take_place(&worker, &listener, &mut io, &peer, place)?;
-            return bytes(io, worker, &source, listener, peer, role);
+            return bytes(io, worker, &source, listener, peer, role, outgoing);
         }
     }
     let wheel = worker.tools.wheel.clone();
@@ -237,7 +245,7 @@ async fn begin(
         http2,
         worker,
         (source, listener),
-        (peer, role),
+        (peer, role, direct),
         place,
         drain,
     ))
@@ -251,6 +259,7 @@ fn bytes(
     listener: Arc<Listener>,
     peer: PeerInfo,
     role: Option<Rc<MeshConnection>>,
+    outgoing: Option<Rc<OutgoingConnection>>,
 ) -> Result<Rest, ConnectionRefusal> {
     let Some((capture, destination)) = listener.capture.as_ref().zip(peer.local.ip()) else {
         return Ok(Rest::Nothing);
@@ -259,10 +268,22 @@ fn bytes(
         crate::callers::refused(&worker, &listener, &peer);
         return Err(capture::refuse(&mut io, RefusalCause::Port(destination), &peer));
     };
-    let world = Rc::new(capture.toward(destination, role.as_deref(), source));
+    let cleared = outgoing
+        .as_ref()
+        .and_then(|connection| connection.clearance().ok());
+    let world = Rc::new(capture.toward(cleared.unwrap_or(destination), role.as_deref(), source));
     Ok(Rest::Bytes(Box::pin(async move {
         let _role = role;
-        tcp::serve(worker, world, listener, settings, io, peer, None).await
+        tcp::serve_as(
+            worker,
+            world,
+            listener,
+            settings,
+            io,
+            peer,
+            tcp::Known::Captured(outgoing),
+        )
+        .await
     })))
 }
 
@@ -272,7 +293,7 @@ fn requests(
     is_http2: bool,
     worker: Rc<Worker>,
     (source, listener): (World, Arc<Listener>),
-    (peer, role): (PeerInfo, Option<Rc<MeshConnection>>),
+    (peer, role, direct): (PeerInfo, Option<Rc<MeshConnection>>, Option<Rc<DirectCall>>),
     place: &ConnectionPlace,
     drain: &Rc<Drain>,
 ) -> Rest {
@@ -283,6 +304,7 @@ fn requests(
     let time_left = time_left(&peer);
     let (mut service, permit) = Frontend::new(worker, source, listener, peer, role, place.crowd());
     service.is_http2 = is_http2;
+    service.direct = direct;
     let service = Rc::new(service);
     let serving = match (is_http2, settings) {
         (true, (_, Some(mut settings))) => {

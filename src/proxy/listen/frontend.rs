@@ -23,7 +23,7 @@ use bellwether_net::PeerInfo;
 use bellwether_net::tls::Alpn;
 use bellwether_snapshot::Listener;
 use bellwether_snapshot::cell::World;
-use bellwether_snapshot::mesh::MeshConnection;
+use bellwether_snapshot::mesh::{DirectCall, MeshConnection};
 use bellwether_wire::{Inbound, LocalFuture, Refusal, Reply, Service};
 
 /// Service of one downstream connection.
@@ -33,6 +33,8 @@ pub struct Frontend {
     peer: Rc<PeerInfo>,
     counts: Arc<ListenerCounts>,
     pub(super) is_http2: bool,
+    /// Set for a sidecar's connection to an address that is no Service's.
+    pub(super) direct: Option<Rc<DirectCall>>,
     listener: Rc<FollowedListener>,
     cache: Rc<ViewCache>,
     logins: Rc<ConnectionLogins>,
@@ -60,6 +62,7 @@ impl Frontend {
             peer,
             counts,
             is_http2: false,
+            direct: None,
             cache: Rc::default(),
             logins: Rc::default(),
             role,
@@ -109,7 +112,10 @@ impl Service for Frontend {
     type Body = Body;
 
     fn call(&self, inbound: Inbound) -> LocalFuture<Reply<Body>> {
-        steps::serve(&self.worker, self.view(), &self.peer, inbound)
+        match &self.direct {
+            None => steps::serve(&self.worker, self.view(), &self.peer, inbound),
+            Some(call) => crate::outgoing::serve(&self.worker, call, self.view(), &self.peer, inbound),
+        }
     }
 
     fn refuse(&self, refusal: Refusal) -> Response<Bytes> {

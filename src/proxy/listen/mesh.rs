@@ -6,6 +6,7 @@
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -14,6 +15,7 @@ use tokio::io::AsyncWriteExt as _;
 use super::connection::{secure, within};
 use super::refusal::{ConnectionRefusal, RefusalCause};
 use crate::Worker;
+use crate::outgoing::{Screened, screen};
 use bellwether_net::tls::{Alpn, MESH_CONNECTED, Opening};
 use bellwether_net::wheel::Timer;
 use bellwether_net::{Io, PeerInfo};
@@ -31,13 +33,15 @@ pub(super) struct Entered {
     pub(super) is_http: bool,
     /// None for a caller with a certificate.
     pub(super) role: Option<MeshConnection>,
+    /// Set for an outbound connection to an address that is no Service's.
+    pub(super) direct: Option<Box<Screened>>,
 }
 
 /// A captured connection and its circumstances.
 pub(super) struct Captured<'a> {
     pub(super) worker: &'a Worker,
     pub(super) listener: &'a Listener,
-    pub(super) mesh: &'a Mesh,
+    pub(super) mesh: &'a Arc<Mesh>,
     pub(super) destination: SocketAddr,
     /// By `http_ports`; for an inbound connection the Services of this pod come first.
     pub(super) protocol: PortProtocol,
@@ -62,7 +66,7 @@ impl Captured<'_> {
         if self.listener.direction == Direction::Inbound {
             return self.inbound(io, peer).await;
         }
-        let (role, is_http) = self.mesh.resolve(self.destination).await;
+        let (role, is_http, call) = self.mesh.resolve_call(self.destination).await;
         // kube-proxy could give a write to a replica.
         if matches!(role, MeshConnection::ToAddress(..)) && self.mesh.has_share_at(self.destination) {
             return Err(super::capture::refuse(
@@ -71,10 +75,23 @@ impl Captured<'_> {
                 peer,
             ));
         }
+        let is_http = is_http.unwrap_or(self.is_http(Opening::Plain));
+        let (io, direct) = match call {
+            None => (io, None),
+            Some(call) if is_http => (io, Some(Screened::Requests(call))),
+            Some(call) => {
+                // A policy may have come during the search for the address.
+                let current = self.worker.reader.current().successor(self.listener).cloned();
+                let listener = current.as_deref().unwrap_or(self.listener);
+                let (io, screened) = Box::pin(screen(self.worker, listener, self.mesh, call, io)).await;
+                (io, Some(screened))
+            }
+        };
         Ok(Some(Entered {
             io,
-            is_http: is_http.unwrap_or(self.is_http(Opening::Plain)),
+            is_http: is_http || matches!(direct, Some(Screened::Requests(_))),
             role: Some(role),
+            direct: direct.map(Box::new),
         }))
     }
 
@@ -111,6 +128,7 @@ impl Captured<'_> {
                 io,
                 is_http: opening == Opening::Plain,
                 role: Some(MeshConnection::FromNode),
+                direct: None,
             }));
         }
         let used = self.mesh.state.plain_text.record(PlainText::From(client, port));
@@ -130,10 +148,11 @@ impl Captured<'_> {
             io,
             is_http: self.is_http(opening),
             role: Some(MeshConnection::Plain(used)),
+            direct: None,
         }))
     }
 
-    const fn longest_silence(&self, probed: ProbedPort) -> Duration {
+    fn longest_silence(&self, probed: ProbedPort) -> Duration {
         if self.is_http(Opening::Plain) || probed.by_request || probed.by_tls {
             self.listener.handshake_timeout
         } else if probed.by_connect || self.mesh.is_strict {
@@ -207,6 +226,7 @@ impl Captured<'_> {
             io,
             is_http,
             role: None,
+            direct: None,
         }))
     }
 }

@@ -123,6 +123,7 @@ impl RequestCx {
 
     /// Reports the result with the response head, unless gRPC tells it later.
     pub(crate) fn answered(&mut self) {
+        self.end_outgoing_wait();
         self.record.ttfb = Some(self.worker.tools.wheel.recent().since(self.started));
         if let VerdictAt::Head = self.upstream.breaker.verdict {
             self.judge_begun();

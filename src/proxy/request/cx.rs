@@ -330,6 +330,9 @@ impl RequestCx {
             Trust::Sidecar | Trust::Untrusted => view.client,
         };
         let is_logged = view.snapshot.access_log.is_some() && view.is_logged();
+        if let Some(outgoing) = &view.outgoing {
+            outgoing.metrics.begin_wait();
+        }
         let timeline = match worker.metrics.tap.is_watched() {
             true => watched_timeline(&head.headers),
             false => LazyTimeline::default(),

@@ -276,6 +276,15 @@ pub(crate) fn enter(
     };
     let index = index.or_else(|| route_of(view, found)).ok_or(Reason::NoRoute)?;
     cx.enter_route(index);
+    if let Some(denial) = view
+        .outgoing
+        .as_ref()
+        .and_then(|outgoing| outgoing.denial.as_ref())
+    {
+        cx.refusal.detail = Some(std::sync::Arc::clone(denial));
+        cx.refusal.is_about_request = true;
+        return Err(Reason::Denied);
+    }
     let upgrade = match extended.is_some() || seen.any(HeaderFlags::UPGRADE) {
         true => upgrade_asked(cx, found, &request_view, extended.as_deref())?,
         false => None,

@@ -36,7 +36,7 @@ impl RequestCx {
         }
     }
 
-    fn loss(&self, reason: Reason, now: Moment) -> Option<Loss> {
+    pub(crate) fn loss(&self, reason: Reason, now: Moment) -> Option<Loss> {
         let record = &self.record;
         if record.is_error {
             Loss::of_error(reason).filter(|_| record.was_patient || !self.was_only_impatient(now))

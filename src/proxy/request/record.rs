@@ -285,6 +285,7 @@ impl Drop for RequestCx {
                 },
             );
         }
+        self.count_call(is_lost);
         if is_lost {
             let outcome = OutcomeLabel::Failure;
             metrics.lost_request_ended(self.worker.id, &RequestEnd { outcome, ..end });

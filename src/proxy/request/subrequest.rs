@@ -77,6 +77,8 @@ impl Subrequest {
             client_cert: None,
             role: None,
             caller: None,
+            outgoing: None,
+            of_host: Default::default(),
             own_services: None,
             logins: self.logins,
             last_host: std::cell::RefCell::default(),

@@ -1,7 +1,7 @@
 //! Where requests come from, and the snapshot that they see.
 
 use std::cell::RefCell;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
@@ -10,6 +10,7 @@ use http::HeaderValue;
 use crate::callers::HttpCaller;
 use crate::forward::login::ConnectionLogins;
 use crate::listen::ListenerCounts;
+use crate::outgoing::{OutgoingRequests, ViewOfHost};
 use crate::request::extras;
 use bellwether_cluster::Cluster;
 use bellwether_headers::TextValue;
@@ -48,6 +49,9 @@ pub(crate) struct ConnectionView {
     pub(crate) role: Option<Rc<MeshConnection>>,
     /// Set on the inbound listener of a mesh; the same in all views of a connection.
     pub(crate) caller: Option<Rc<HttpCaller>>,
+    /// Set in the view for one target of a connection to an address that is no Service's.
+    pub(crate) outgoing: Option<OutgoingRequests>,
+    pub(crate) of_host: ViewOfHost,
     /// Set if the view ends with a change of these.
     pub(crate) own_services: Option<Box<OwnServices>>,
     /// Result of [`extras::are_needed`].
@@ -59,7 +63,7 @@ pub(crate) struct ConnectionView {
 }
 
 /// How much of its configuration a view holds.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum Extent {
     /// All of it, for as long as the view lives. This suits subrequests, whose senders hold the snapshot anyway.
     Whole,
@@ -70,7 +74,7 @@ pub(crate) enum Extent {
 }
 
 /// Sender of a request.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) enum RequestSource {
     /// A client of this listener.
     Listener(Arc<Listener>, Arc<ListenerCounts>),
@@ -120,6 +124,8 @@ impl ConnectionView {
             own_services,
             extent: Extent::Whole,
             caller: None,
+            outgoing: None,
+            of_host: ViewOfHost::default(),
             client_cert: extras::client_cert(&listener, &facts),
             facts,
             snapshot: match (&listener.capture, peer.local.ip()) {
@@ -154,11 +160,39 @@ impl ConnectionView {
             logins: Rc::clone(&self.logins),
             role: self.role.clone(),
             caller: self.caller.clone(),
+            outgoing: self.outgoing.clone(),
+            of_host: ViewOfHost::default(),
             own_services: None,
             has_extras: self.has_extras,
             last_host: RefCell::default(),
             last_token: RefCell::default(),
         })
+    }
+
+    /// A copy for the requests to one target, which go to `address` if that is not the one that the client has called.
+    pub(crate) fn with_outgoing(&self, outgoing: OutgoingRequests, address: Option<SocketAddr>) -> Self {
+        let capture = self.listener().and_then(|listener| listener.capture.as_ref());
+        Self {
+            snapshot: match capture.zip(address) {
+                Some((capture, address)) => capture.toward(address, self.role.as_deref(), &self.snapshot),
+                None => Arc::clone(&self.snapshot),
+            },
+            extent: self.extent.clone(),
+            source: self.source.clone(),
+            hop: self.hop.clone(),
+            client: self.client,
+            facts: self.facts.clone(),
+            client_cert: self.client_cert.clone(),
+            logins: Rc::clone(&self.logins),
+            role: self.role.clone(),
+            caller: None,
+            outgoing: Some(outgoing),
+            of_host: ViewOfHost::default(),
+            own_services: None,
+            has_extras: self.has_extras,
+            last_host: RefCell::default(),
+            last_token: RefCell::default(),
+        }
     }
 
     /// Listener of the connection; none for a subrequest.

@@ -38,6 +38,7 @@ use bytes::Bytes;
 use crate::admission::{Admission, check_overload, while_placed};
 use crate::callers;
 use crate::leader::tie::{Tie, while_tied};
+use crate::outgoing::OutgoingConnection;
 use crate::request::permit::{ConnectionPermit, RouteRefusal, Withdrawal};
 use crate::timeline::{LazyTimeline, PickFacts, noting_wait};
 use crate::worker::Worker;
@@ -74,6 +75,14 @@ pub struct NamedConnection {
     pub(crate) entry: Option<Arc<str>>,
 }
 
+/// What the steps before have found out about a connection.
+pub(crate) enum Known {
+    /// On a listener with `sni`, the name that it asks for.
+    Named(Option<Rc<NamedConnection>>),
+    /// In a sidecar, what it calls if that is no Service.
+    Captured(Option<Rc<OutgoingConnection>>),
+}
+
 /// Serves a connection to its end. Returns the refusal, if that end is due to a route.
 pub async fn serve(
     worker: Rc<Worker>,
@@ -84,6 +93,22 @@ pub async fn serve(
     peer: PeerInfo,
     named: Option<Rc<NamedConnection>>,
 ) -> Option<Box<RouteRefusal>> {
+    serve_as(worker, world, listener, tcp, io, peer, Known::Named(named)).await
+}
+
+pub(crate) async fn serve_as(
+    worker: Rc<Worker>,
+    world: World,
+    listener: Arc<Listener>,
+    tcp: Arc<Tcp>,
+    io: Io,
+    peer: PeerInfo,
+    known: Known,
+) -> Option<Box<RouteRefusal>> {
+    let (named, outgoing) = match known {
+        Known::Named(named) => (named, None),
+        Known::Captured(outgoing) => (None, outgoing),
+    };
     let mut client = Leg::new(io, &[]);
     let cut = worker.cut_off.join();
     // Only the permit needs the routes, and it follows reloads.
@@ -92,6 +117,7 @@ pub async fn serve(
     permit.named.clone_from(&named);
     let mut cx = ConnectionCx::new(worker, without_routes, tcp, peer);
     cx.named = named;
+    cx.outgoing = outgoing;
     if !cx.tcp.allow.admit_indexed(cx.client_ip) {
         cx.reason = Some(Reason::Denied);
         return None;
@@ -101,11 +127,21 @@ pub async fn serve(
         false => callers::connected(&cx.worker, &cx.listener, &cx.peer),
     };
     let mut withdrawn = None;
+    let mut denial = cx.outgoing.clone().map(|outgoing| {
+        let (worker, listener) = (Rc::clone(&cx.worker), Arc::clone(&cx.listener));
+        Box::pin(async move { outgoing.until_denied(&worker, &listener).await })
+    });
     let ended = {
         let mut work = pin!(cx.run(world, &mut client));
         poll_fn(|task| {
             if let Poll::Ready(why) = permit.poll_withdrawn(task) {
                 withdrawn = Some(why);
+                return Poll::Ready(Err(Reason::Denied));
+            }
+            if denial
+                .as_mut()
+                .is_some_and(|denial| denial.as_mut().poll(task).is_ready())
+            {
                 return Poll::Ready(Err(Reason::Denied));
             }
             match work.as_mut().poll(task) {
@@ -116,6 +152,12 @@ pub async fn serve(
         .await
     };
     cx.reason = ended.err();
+    if let Some(outgoing) = &cx.outgoing {
+        outgoing.finish(&cx.worker, cx.reason, cx.connect.is_some());
+        if let Err(why) = outgoing.clearance() {
+            cx.cause = Some((*why).into());
+        }
+    }
     if let Some(connection) = counted {
         connection.end(callers::result_of_bytes(cx.reason, cx.phase));
     }
@@ -178,6 +220,7 @@ struct ConnectionCx {
     tcp: Arc<Tcp>,
     peer: PeerInfo,
     named: Option<Rc<NamedConnection>>,
+    outgoing: Option<Rc<OutgoingConnection>>,
     client_ip: IpAddr,
     started: Moment,
     attempts: u32,
@@ -215,6 +258,7 @@ impl ConnectionCx {
                 false => LazyTimeline::default(),
             },
             named: None,
+            outgoing: None,
             login: None,
             worker,
             listener,
@@ -224,6 +268,14 @@ impl ConnectionCx {
     }
 
     async fn run(&mut self, world: World, client: &mut Leg) -> Result<(), Reason> {
+        if self
+            .outgoing
+            .as_ref()
+            .is_some_and(|outgoing| outgoing.clearance().is_err())
+        {
+            self.phase = Phase::Route;
+            return Err(Reason::Denied);
+        }
         let cluster = world.cluster(self.choose_cluster()?).ok_or(Reason::NoUpstream)?;
         check_overload(&self.worker, Priority::Normal)?;
         let mut caller = Client {
@@ -635,8 +687,13 @@ impl ConnectionCx {
         self.phase = Phase::Upgrade;
         let worker = Rc::clone(&self.worker);
         let wheel = &worker.tools.wheel;
+        if let Some(outgoing) = &self.outgoing {
+            let named = Box::pin(outgoing.await_name(&worker, &mut client.tunnel, &mut leg.tunnel)).await;
+            named.or(Err(Reason::Denied))?;
+        }
         let tie = connected.tie.as_deref_mut();
         let mut watch = ConnectionObserver::new(&worker, &connected.cluster, tie, &self.carried);
+        watch.measure_waits(self.outgoing.as_deref());
         let idle = self.tcp.idle_timeout;
         let endpoint = &mut leg.tunnel;
         let (_, ended) = tunnel::copy(&mut client.tunnel, endpoint, wheel, idle, &mut watch).await;

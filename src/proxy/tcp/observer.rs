@@ -1,14 +1,17 @@
-//! Observer of an open connection: it counts the bytes, and ends the connection when its [`Tie`] says so.
+//! Observer of an open connection: it counts the bytes and the waits, and ends the connection when its [`Tie`] says so.
 
 use std::cell::Cell;
+use std::sync::Arc;
 use std::task::{Context, Waker};
 
 use bellwether_core::group::review::GRACE;
 use bellwether_core::{Moment, Reason};
 
 use crate::leader::tie::Tie;
+use crate::outgoing::{OutgoingConnection, Waits};
 use crate::worker::Worker;
 use bellwether_cluster::Cluster;
+use bellwether_snapshot::capture::PASSED;
 use bellwether_telemetry::Direction;
 use bellwether_wire::tunnel::{Carried, TunnelDecision, TunnelObserver};
 
@@ -21,8 +24,17 @@ pub(super) struct ConnectionObserver<'a> {
     answered: Option<Moment>,
     /// The task, while the connection is to end in its next pause.
     ending: Option<(Reason, Waker)>,
+    measured: Measured<'a>,
     /// Reason why the observer has ended the connection.
     pub(super) reason: Option<Reason>,
+}
+
+/// Whether the client's waits are counted.
+enum Measured<'a> {
+    No,
+    /// Its first bytes will tell for which host.
+    FromFirstBytes(&'a OutgoingConnection),
+    Yes(Waits),
 }
 
 impl<'a> ConnectionObserver<'a> {
@@ -39,7 +51,35 @@ impl<'a> ConnectionObserver<'a> {
             tie,
             carried,
             ending: None,
+            measured: Measured::No,
             reason: None,
+        }
+    }
+
+    /// Counts the waits for what the connection calls. The cluster of original destinations stands for many, and counts none.
+    pub(super) fn measure_waits(&mut self, outgoing: Option<&'a OutgoingConnection>) {
+        let metrics = match outgoing {
+            Some(outgoing) => {
+                self.measured = Measured::FromFirstBytes(outgoing);
+                outgoing.known_metrics(self.worker)
+            }
+            None if &*self.cluster.name == PASSED => None,
+            None => self.cluster.metrics.calls_to_count(),
+        };
+        if let Some(metrics) = metrics {
+            self.measured = Measured::Yes(Waits::new(Arc::clone(metrics), self.worker.tools.wheel.now()));
+        }
+    }
+
+    /// `from_client` is empty for bytes of the server.
+    fn waits(&mut self, from_client: &[u8]) -> Option<&mut Waits> {
+        if let Measured::FromFirstBytes(outgoing) = self.measured {
+            let metrics = Arc::clone(outgoing.metrics_after(self.worker, from_client));
+            self.measured = Measured::Yes(Waits::new(metrics, self.worker.tools.wheel.now()));
+        }
+        match &mut self.measured {
+            Measured::Yes(waits) => Some(waits),
+            Measured::No | Measured::FromFirstBytes(_) => None,
         }
     }
 }
@@ -74,14 +114,28 @@ impl TunnelObserver for ConnectionObserver<'_> {
         metrics.bytes(worker, Direction::Received, carried.down - before.down);
     }
 
+    fn client_finished(&mut self) {
+        if let Measured::Yes(waits) = &mut self.measured {
+            waits.client_finished(self.worker.tools.wheel.now());
+        }
+    }
+
     fn said(&mut self, _bytes: &[u8]) {
+        let wheel = &self.worker.tools.wheel;
+        if let Some(waits) = self.waits(&[]) {
+            waits.server_sent(|| wheel.now());
+        }
         if self.tie.is_some() {
             self.answered = Some(self.worker.tools.wheel.recent());
         }
     }
 
     /// On a busy connection, only the next query shows that the last response is complete.
-    fn client_said(&mut self, _bytes: &[u8]) {
+    fn client_said(&mut self, bytes: &[u8]) {
+        let wheel = &self.worker.tools.wheel;
+        if let Some(waits) = self.waits(bytes) {
+            waits.client_sent(wheel.now());
+        }
         if self.answered.take().is_some()
             && let Some((reason, task)) = self.ending.take()
         {

@@ -70,6 +70,7 @@ pub(super) async fn search(api: KubernetesApi, address: IpAddr) -> Found {
 #[derive(Debug, Default)]
 pub struct PodAddresses {
     known: Mutex<HashMap<IpAddr, watch::Sender<AddressState>>>,
+    pub(super) targets: super::targets::KnownTargets,
     /// Runtime on which questions are asked.
     pub runtime: OnceLock<Handle>,
 }

@@ -5,10 +5,13 @@
 //! [`MeshConnection`] for life, so no later snapshot can turn it into plain text.
 
 mod addresses;
+mod egress;
 mod followed;
+mod host_addresses;
 mod neighbours;
 mod plain_text;
 mod probes;
+mod targets;
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
@@ -22,9 +25,13 @@ use tokio::time::timeout;
 
 pub use self::addresses::PodAddresses;
 use self::addresses::PodAnswer;
+#[doc(hidden)]
+pub use self::egress::{Clearance, Egress};
 pub use self::followed::{FollowState, FollowedService, FollowedServices};
 pub use self::plain_text::{PlainText, PlainTextLog, PlainTextUse};
 pub use self::probes::{KubeletProbes, ProbedPort};
+#[doc(hidden)]
+pub use self::targets::DirectCall;
 use super::{ClusterId, Route};
 pub use bellwether_discovery::kubernetes::PortProtocol;
 use bellwether_discovery::kubernetes::{CalledPort, EntryKind, Pod, ServiceDirectory, refresh};
@@ -130,23 +137,41 @@ impl Mesh {
 
     /// Finds out what an outbound connection is for, and whether its Service says that it speaks HTTP.
     pub async fn resolve(&self, destination: SocketAddr) -> (MeshConnection, Option<bool>) {
+        let (role, is_http, _) = self.resolve_call(destination).await;
+        (role, is_http)
+    }
+
+    /// The same, and what is at the address if that is not one of a Service.
+    #[doc(hidden)]
+    pub async fn resolve_call(
+        &self,
+        destination: SocketAddr,
+    ) -> (MeshConnection, Option<bool>, Option<DirectCall>) {
         let mut directory = self.state.directory.subscribe();
         drop(timeout(PATIENCE, directory.wait_for(ServiceDirectory::has_answered)).await);
         let find = || directory.borrow().find(destination);
-        if let Some(port) = find() {
-            return self.to_service(port).await;
+        let mut pod = None;
+        let mut port = find();
+        if port.is_none() {
+            pod = Box::pin(self.pod_at(destination.ip())).await;
+            // A Service can be called before its event has arrived.
+            port = find();
         }
-        let pod = Box::pin(self.pod_at(destination.ip())).await;
-        // A Service can be called before its event has arrived.
-        if let Some(port) = find() {
-            return self.to_service(port).await;
+        if let Some(port) = port {
+            let (role, is_http) = self.to_service(port).await;
+            return (role, is_http, None);
         }
+        let call = self.direct_call(destination, pod.as_ref());
         let (name, sidecar) = pod.map_or((None, Sidecar::Unknown), |pod| {
             let admitted = pod.service.filter(|service| self.admits_plain_text(service));
             (admitted.or(pod.name), pod.sidecar.at(destination.port()))
         });
         let name = name.unwrap_or_else(|| destination.ip().to_string().into());
-        (self.to_address(&name, destination.port(), sidecar), None)
+        (
+            self.to_address(&name, destination.port(), sidecar),
+            None,
+            Some(call),
+        )
     }
 
     /// True for the address of a Service whose owner has given it routes or policies.

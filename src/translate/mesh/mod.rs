@@ -10,6 +10,8 @@ mod unprotected;
 
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use crate::policy::egress::is_single_host;
 pub use bellwether_discovery::kubernetes::Pod;
 
 pub use self::annotations::INJECTED;

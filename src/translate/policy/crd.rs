@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 
+use super::egress::{MAX_ENTRIES, MAX_RULES, ROUTE_KEYS};
 use super::permitted;
 use crate::kind::Kind;
 use crate::yaml::{Keys, to_yaml};
@@ -45,6 +46,7 @@ pub fn policy_crd() -> String {
                 &["listener.postgres"],
                 permitted::outer_keys(permitted::POSTGRES),
             ),
+            "egress": egress(),
             "secrets_for": {
                 "type": "array",
                 "description": "The service accounts whose pods receive the passwords that `cluster` and `postgres` refer to. Other callers are refused.",
@@ -90,6 +92,42 @@ pub fn policy_crd() -> String {
             }],
         },
     }))
+}
+
+/// Unknown keys are kept here too: a rule whose misspelled `ports` were dropped would allow every port.
+fn egress() -> Value {
+    let list = |most: usize, description: &str, items: Value| json!({ "type": "array", "description": description, "maxItems": most, "items": items });
+    let text = || json!({ "type": "string", "maxLength": 255 });
+    let mut rule = json!({
+        "type": "object",
+        "required": ["hosts"],
+        "x-kubernetes-preserve-unknown-fields": true,
+        "properties": {
+            "hosts": list(MAX_ENTRIES, "Names, wildcards such as `*.example.com`, addresses, address blocks, or `*` for everything.", text()),
+            "ports": list(MAX_ENTRIES, "The destination ports. By default, the rule applies to all.", json!({ "type": "integer", "minimum": 1, "maximum": 65_535 })),
+        },
+    });
+    let deny = list(
+        MAX_RULES,
+        "Hosts that must not be called, even if they are allowed.",
+        rule.clone(),
+    );
+    rule["properties"]["route"] = block(
+        "Settings for plain HTTP to these hosts.",
+        &["policy"],
+        ROUTE_KEYS.into_iter(),
+    );
+    json!({
+        "type": "object",
+        "description": "In a mesh, allows and denies hosts outside the cluster for the pods of the targeted Namespace.",
+        "x-kubernetes-preserve-unknown-fields": true,
+        "properties": {
+            "mode": { "type": "string", "enum": ["enforce", "audit"], "description": "`audit` only reports what would be denied. The default is `enforce`." },
+            "workloads": list(MAX_RULES, "Limits the policy to the pods of these Deployments, StatefulSets, DaemonSets or Jobs. A name can end with `*`.", text()),
+            "allow": list(MAX_RULES, "The only hosts that may be called. An empty list allows none.", rule),
+            "deny": deny,
+        },
+    })
 }
 
 /// Most keys take a word or a block, which a structural schema cannot say, so the controller checks the values. Unknown keys

@@ -7,6 +7,7 @@
 pub(crate) mod access;
 pub(crate) mod allow;
 mod crd;
+pub(crate) mod egress;
 pub(crate) mod leader;
 mod limits;
 mod permitted;
@@ -244,6 +245,7 @@ fn applies(policy: &Object, purpose: Purpose, has_mesh: bool) -> bool {
     let has_cluster = spec.cluster.is_some() || spec.postgres.is_some() || !spec.secrets_for.is_empty();
     let has_route = route_for_services(spec).is_some();
     match purpose {
+        _ if spec.egress.is_some() && spec.route.is_none() && !has_cluster => false,
         Purpose::Cluster => has_cluster || !has_route || !has_mesh,
         Purpose::Callers => has_route || !has_cluster,
         Purpose::Calls => has_route,

@@ -34,6 +34,7 @@ impl PolicyReview {
         let no_objects = Objects::default();
         let controller = Arc::default();
         let mut lookup = Lookup::new(&no_objects, &controller, Memory::for_review());
+        super::egress::check(&policy, &mut lookup)?;
         let scope = &mut Scope::of_service(&mut lookup, &policy);
         for (index, target) in spec.target_refs.iter().enumerate() {
             check_target(&policy, target).map_err(|problem| format!("`targetRefs[{index}]`: {problem}"))?;

@@ -8,6 +8,7 @@
 )]
 
 mod cases;
+mod egress;
 mod http3;
 mod ingress;
 mod injection;

@@ -272,6 +272,111 @@ spec:
                       description: "Closes a session that has run no transaction for this long."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
+                egress:
+                  type: object
+                  description: "In a mesh, allows and denies hosts outside the cluster for the pods of the targeted Namespace."
+                  x-kubernetes-preserve-unknown-fields: true
+                  properties:
+                    mode:
+                      type: string
+                      enum:
+                        - enforce
+                        - audit
+                      description: "`audit` only reports what would be denied. The default is `enforce`."
+                    workloads:
+                      type: array
+                      description: "Limits the policy to the pods of these Deployments, StatefulSets, DaemonSets or Jobs. A name can end with `*`."
+                      maxItems: 256
+                      items:
+                        type: string
+                        maxLength: 255
+                    allow:
+                      type: array
+                      description: "The only hosts that may be called. An empty list allows none."
+                      maxItems: 256
+                      items:
+                        type: object
+                        required:
+                          - hosts
+                        x-kubernetes-preserve-unknown-fields: true
+                        properties:
+                          hosts:
+                            type: array
+                            description: "Names, wildcards such as `*.example.com`, addresses, address blocks, or `*` for everything."
+                            maxItems: 64
+                            items:
+                              type: string
+                              maxLength: 255
+                          ports:
+                            type: array
+                            description: "The destination ports. By default, the rule applies to all."
+                            maxItems: 64
+                            items:
+                              type: integer
+                              minimum: 1
+                              maximum: 65535
+                          route:
+                            type: object
+                            description: "Settings for plain HTTP to these hosts."
+                            x-kubernetes-preserve-unknown-fields: true
+                            properties:
+                              timeout:
+                                description: "How long the service has from the end of the request to its response headers, including retries. It also limits how long the service may stop reading an upload. `auto` is 60 s, with no limit for gRPC. With `leader: consul`, it is off by default."
+                                nullable: true
+                                x-kubernetes-preserve-unknown-fields: true
+                              idle_timeout:
+                                description: "How long a response that has begun may go without data in either direction. `auto` is 5 minutes, or 1 hour for streams, gRPC and upgrades such as WebSocket."
+                                nullable: true
+                                x-kubernetes-preserve-unknown-fields: true
+                              max_duration:
+                                description: "The time limit for the whole exchange, including the upload and the response body."
+                                nullable: true
+                                x-kubernetes-preserve-unknown-fields: true
+                              retry:
+                                description: "Retries failed requests, on another endpoint if there is one. A number sets the maximum number of retries."
+                                nullable: true
+                                x-kubernetes-preserve-unknown-fields: true
+                              circuit_breaker:
+                                description: "Rejects requests immediately with 503 while the service is down, instead of sending it more."
+                                nullable: true
+                                x-kubernetes-preserve-unknown-fields: true
+                              failure_when:
+                                description: "Which responses count as failures for circuit breakers and outlier detection."
+                                nullable: true
+                                x-kubernetes-preserve-unknown-fields: true
+                              rate_limit:
+                                description: "Limits the request rate, for the whole route or for each client. A request must pass every limit in a list."
+                                nullable: true
+                                x-kubernetes-preserve-unknown-fields: true
+                              max_in_flight:
+                                description: "The maximum number of concurrent requests on the route. Further requests get 503 without being queued."
+                                nullable: true
+                                x-kubernetes-preserve-unknown-fields: true
+                    deny:
+                      type: array
+                      description: "Hosts that must not be called, even if they are allowed."
+                      maxItems: 256
+                      items:
+                        type: object
+                        required:
+                          - hosts
+                        x-kubernetes-preserve-unknown-fields: true
+                        properties:
+                          hosts:
+                            type: array
+                            description: "Names, wildcards such as `*.example.com`, addresses, address blocks, or `*` for everything."
+                            maxItems: 64
+                            items:
+                              type: string
+                              maxLength: 255
+                          ports:
+                            type: array
+                            description: "The destination ports. By default, the rule applies to all."
+                            maxItems: 64
+                            items:
+                              type: integer
+                              minimum: 1
+                              maximum: 65535
                 secrets_for:
                   type: array
                   description: "The service accounts whose pods receive the passwords that `cluster` and `postgres` refer to. Other callers are refused."

@@ -1,21 +1,16 @@
 //! The ports of Services that this pod calls, each with the routes and clusters that carry its calls.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bellwether_cluster::Cluster;
-use bellwether_core::arbiter::EndpointStatus;
-use bellwether_core::breaker::BreakerState;
-use bellwether_core::status::Finding;
 use bellwether_discovery::kubernetes::CalledPort;
-use bellwether_link::traffic::{Outbound, Protocol};
-use bellwether_snapshot::{ActiveBreaker, Direction, Listener, Route, Snapshot};
-
-use super::super::leaders::called_port;
+use bellwether_link::traffic::Protocol;
+use bellwether_snapshot::{Direction, Listener, Route, Snapshot};
 
 pub(super) struct Port<'a> {
     /// `NAME.NAMESPACE:PORT`
-    pub(super) name: Arc<str>,
+    name: Arc<str>,
     called: CalledPort,
     pub(super) protocol: Protocol,
     pub(super) routes: Vec<&'a Route>,
@@ -85,6 +80,10 @@ impl<'a> Port<'a> {
         format!("{}/{}", self.called.namespace, self.called.service)
     }
 
+    pub(super) const fn number(&self) -> u16 {
+        self.called.number
+    }
+
     /// True if the route at this index of the listener's table names this port's Service, by `service` or by `host`.
     fn is_named_by(&self, listener: &Listener, index: usize) -> bool {
         let Some(conditions) = listener.table.settings(index) else {
@@ -104,42 +103,5 @@ impl<'a> Port<'a> {
             }),
             services => services.iter().any(|service| service == host),
         }
-    }
-
-    pub(super) fn is_subject_of(&self, finding: &Finding) -> bool {
-        let mut routes = finding.route.iter().chain(&finding.routes);
-        self.clusters.contains_key(finding.subject())
-            || routes.any(|name| self.routes.iter().any(|route| *route.name == **name))
-    }
-
-    /// Its row in a report, as far as the snapshot tells.
-    pub(super) fn row(&self) -> Outbound {
-        let endpoints = || self.clusters.values().flat_map(|cluster| &cluster.endpoints);
-        let of_routes = self.routes.iter().flat_map(|route| route.breakers.iter());
-        let breakers = of_routes.chain(endpoints().flat_map(|endpoint| &endpoint.guards));
-        // Routes can share a breaker.
-        let open: BTreeSet<_> = breakers
-            .filter(|active| refuses(active))
-            .map(|active| &active.name)
-            .collect();
-        let ejected =
-            endpoints().filter(|endpoint| endpoint.state.availability().state() == EndpointStatus::Ejected);
-        let mut backends = self.clusters.keys().filter_map(|name| called_port(name));
-        let mut row = Outbound::default();
-        row.service = self.service();
-        row.port = self.called.number;
-        row.protocol = self.protocol;
-        row.open_breakers = open.len() as u32;
-        row.ejected_endpoints = ejected.count() as u32;
-        row.is_rerouted = backends.any(|(service, _)| service != row.service);
-        row
-    }
-}
-
-fn refuses(active: &ActiveBreaker) -> bool {
-    match active.breaker.state() {
-        BreakerState::ForcedOpen => true,
-        BreakerState::Open | BreakerState::HalfOpen => active.settings.mode.enforces(),
-        BreakerState::Closed | BreakerState::ForcedClosed | BreakerState::Recovering => false,
     }
 }

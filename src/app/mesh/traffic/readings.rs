@@ -5,8 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use bellwether_core::Reason;
-use bellwether_link::traffic::Counts;
+use bellwether_core::status::Loss;
+use bellwether_link::traffic::{Addressed, Counts};
+use bellwether_telemetry::calls::{CallFailure, CallMetrics};
 use bellwether_telemetry::{CallerCount, ClusterMetrics, RouteMetrics};
+
+use super::edges::EdgeKey;
 
 const UNREACHABLE: &[Reason] = &[
     Reason::NoEndpoint,
@@ -27,15 +31,72 @@ pub(super) struct Readings {
     /// By the address of a metrics handle. A name would not do: a route that returns after a while may or may not get its
     /// old counters back. The weak reference keeps the address from being reused.
     handles: BTreeMap<usize, (Weak<dyn Any + Send + Sync>, Counts)>,
+    /// What this sample has read from each route. Two rows can share one: that of a Service, and that of its backend.
+    of_routes: BTreeMap<usize, Counts>,
     callers: BTreeMap<(String, u16), Counts>,
 }
 
 impl Readings {
-    pub(super) fn forget_unused(&mut self) {
+    pub(super) fn end_sample(&mut self) {
+        self.of_routes.clear();
         self.handles.retain(|_, (handle, _)| handle.strong_count() > 0);
     }
 
     pub(super) fn new_requests(&mut self, route: &Arc<RouteMetrics>) -> Counts {
+        let address = Arc::as_ptr(route).addr();
+        if let Some(known) = self.of_routes.get(&address) {
+            return known.clone();
+        }
+        let new = self.read_route(route);
+        self.of_routes.insert(address, new.clone());
+        new
+    }
+
+    pub(super) fn new_calls(&mut self, metrics: &Arc<CallMetrics>, key: &EdgeKey) -> Counts {
+        let mut now = Counts::default();
+        now.retries = metrics.retries();
+        let outcomes = &mut now.outcomes;
+        for (failure, count) in metrics.failures() {
+            let is_outside = key.addressed == Addressed::Outside;
+            let reason = match failure {
+                CallFailure::Lost(Loss::Ended(reason)) => Some(reason),
+                _ => None,
+            };
+            match failure {
+                CallFailure::Denied if is_outside => outcomes.denied += count,
+                CallFailure::Forbidden if is_outside => {}
+                CallFailure::Forbidden => outcomes.denied += count,
+                CallFailure::Limited => outcomes.limited += count,
+                CallFailure::Cancelled => outcomes.cancelled += count,
+                CallFailure::Status(_) | CallFailure::Lost(_) | CallFailure::Denied => {
+                    outcomes.failed += count;
+                }
+            }
+            let is_late = matches!(
+                failure,
+                CallFailure::Status(504) | CallFailure::Lost(Loss::GaveUp | Loss::Stalled)
+            );
+            match reason {
+                Some(reason) if UNREACHABLE.contains(&reason) => outcomes.unreachable += count,
+                Some(reason) if SHED.contains(&reason) => outcomes.shed += count,
+                Some(Reason::BreakerOpen) => outcomes.breaker_open += count,
+                _ if is_late || reason.is_some_and(|reason| reason.status() == 504) => {
+                    outcomes.timed_out += count;
+                }
+                _ => {}
+            }
+        }
+        outcomes.requests = metrics.calls();
+        if !key.is_http {
+            outcomes.cancelled = metrics.waits().given_up;
+        }
+        for (lower, upper, count) in metrics.latency() {
+            now.latency.record(lower, upper, count);
+        }
+        advance(self.of(metrics), now)
+    }
+
+    fn read_route(&mut self, route: &Arc<RouteMetrics>) -> Counts {
         let before = self.of(route);
         if route.ended() == before.outcomes.requests {
             return Counts::default();

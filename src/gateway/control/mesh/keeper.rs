@@ -142,6 +142,7 @@ impl Keeper {
                 None => problem.end(),
             }
             self.mesh.reports.forget_old();
+            self.mesh.history.lock().forget_old(now());
             self.mesh.health.record_mesh(self.mesh.figures(failure.is_some()));
             self.mesh.view.send_if_modified(|view| {
                 view.issuer_problem = failure;

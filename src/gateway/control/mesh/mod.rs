@@ -4,6 +4,7 @@
 
 mod agents;
 mod directory;
+mod gateways;
 mod issuer;
 mod keeper;
 mod leaders;
@@ -29,7 +30,7 @@ use tokio::task::JoinSet;
 use self::directory::Directory;
 use self::policies::Policies;
 use self::reports::Reports;
-pub(super) use self::reports::{Detail, LEADER_REPORTS_PATH, REPORTS_PATH};
+pub(super) use self::reports::{Detail, HISTORY_PATH, LEADER_REPORTS_PATH, REPORTS_PATH};
 pub(super) use self::ticket::Holder as PodIdentity;
 use self::ticket::Tickets;
 use self::trust::Trust;
@@ -38,6 +39,7 @@ use super::health::Health;
 use super::{Change, now};
 use crate::Result;
 use crate::client::Connector;
+use crate::traffic::History;
 
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct MeshOptions {
@@ -117,7 +119,9 @@ pub(super) struct Mesh {
     view: latest::Sender<View>,
     tickets: Tickets,
     reports: Reports,
+    history: Mutex<History>,
     pub(super) policies: Policies,
+    pub(super) gateways: Mutex<gateways::Gateways>,
     /// Secrets that are deleted and still in use, each with the second at which that use ends.
     pub(super) deleted_secrets: Mutex<Vec<(Name, u64)>>,
     replicas: Connector,
@@ -138,7 +142,9 @@ impl Mesh {
             view: latest::Sender::default(),
             tickets: Tickets::new(&authority.key),
             reports: Reports::default(),
+            history: Mutex::default(),
             policies: Policies::default(),
+            gateways: Mutex::default(),
             deleted_secrets: Mutex::default(),
             replicas: Connector::new(&authority.certificate)?,
             health: Arc::clone(health),

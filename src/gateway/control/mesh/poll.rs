@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bellwether_discovery::kubernetes::{EntryKind, Pod};
 use bellwether_link::Files;
-use bellwether_link::protocol::{Answer, Issued, MAX_WAIT_SECONDS, Own, Poll};
+use bellwether_link::protocol::{Answer, Issued, MAX_WAIT_SECONDS, Own, Poll, Report};
 use bellwether_translate::{Name, mesh};
 use http::StatusCode;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -32,10 +32,14 @@ pub(super) fn texts(files: &mesh::Files) -> Files {
 
 impl Translated {
     /// With its hash.
-    fn own(&self, pod: &Pod) -> (u64, Own) {
+    fn own(&self, pod: &Pod, poll: &Poll) -> (u64, Own) {
         let mut own = Own::default();
         own.pod = serde_json::json!(pod);
-        match self.files.of(pod) {
+        let files = match poll.enforces_egress {
+            true => self.files.of(pod),
+            false => self.files.without_egress(pod),
+        };
+        match files {
             Ok(files) => own.files = texts(&files),
             Err(problem) => own.problem = Some(problem),
         }
@@ -93,7 +97,7 @@ impl Waiting<'_> {
             before.is_some_and(|before| Arc::ptr_eq(&before.0, pod) && Arc::ptr_eq(&before.1, translated));
         keys.filter_map(|key| EntryKind::service_of(key))
             .any(|service| self.poll.followed.contains(service))
-            || (!is_compared && translated.own(pod).0 != self.poll.own)
+            || (!is_compared && translated.own(pod, self.poll).0 != self.poll.own)
     }
 }
 
@@ -126,8 +130,13 @@ impl Mesh {
             .followed
             .iter()
             .filter(|service| views.borrow().leaders_of(service).is_some());
-        self.reports
-            .record(holder, led.cloned().collect(), poll.report.clone());
+        let elapsed = self
+            .reports
+            .record(holder, led.cloned().collect(), self.report_of(&waiting));
+        if let Some(traffic) = &poll.report.traffic {
+            let elapsed = elapsed.unwrap_or(Duration::from_secs(MAX_WAIT_SECONDS));
+            self.record_history(&waiting.name, traffic, elapsed);
+        }
         while !waiting.is_due(&views.borrow_and_update()) && Instant::now() < waiting.deadline {
             drop(timeout_at(waiting.deadline, views.changed()).await);
         }
@@ -142,6 +151,21 @@ impl Mesh {
             ));
         }
         self.reply(&view, holder, pod, poll)
+    }
+
+    /// The pod's report, with the one problem that an older sidecar cannot know of.
+    fn report_of(&self, waiting: &Waiting<'_>) -> Report {
+        let mut report = waiting.poll.report.clone();
+        let view = self.view.borrow();
+        let is_outdated = waiting.poll.directory.is_some() && !waiting.poll.enforces_egress;
+        let both = waiting.pod(&view).zip(view.translated.as_ref());
+        if is_outdated && both.is_some_and(|(pod, translated)| translated.files.restricts_egress(pod)) {
+            report.problems.push(
+                "has a sidecar that is too old for egress policies, so it can call any host; restart it"
+                    .to_owned(),
+            );
+        }
+        report
     }
 
     fn reply(&self, view: &View, holder: &Holder, pod: &Pod, poll: &Poll) -> Result<Reply, Refusal> {
@@ -166,7 +190,7 @@ impl Mesh {
         if !answer.is_cut_off {
             answer.roots = (trust.roots.0 != poll.report.roots).then(|| trust.roots.clone());
             if let Some(digest) = poll.directory {
-                answer.own = Some(translated.own(pod)).filter(|(hash, _)| *hash != poll.own);
+                answer.own = Some(translated.own(pod, poll)).filter(|(hash, _)| *hash != poll.own);
                 let (whole, changes) = view.directory.news(digest);
                 answer.is_whole = whole.is_some();
                 let whole = whole.unwrap_or_default();

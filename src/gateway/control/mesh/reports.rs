@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bellwether_discovery::kubernetes::{Pod, ServicePort, members};
+use bellwether_discovery::kubernetes::{ServicePort, members};
 use bellwether_link::protocol::{Report, SERVER_NAME};
 use bellwether_translate::Name;
 use bellwether_translate::mesh::INJECTED;
 use futures_util::future::join_all;
 use http::{Request, header};
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, timeout};
 
@@ -22,11 +23,14 @@ use crate::control::api;
 use crate::control::health::MeshFigures;
 use crate::control::workloads::Part;
 use crate::edges::{Overview, PodProblem, SecretProblem};
+use crate::traffic::Recorded;
 use crate::{Context as _, Result};
 
 pub(crate) const REPORTS_PATH: &str = "/v1/mesh/reports";
 /// A path of its own, so that an older replica fails in place of naming no callers.
 pub(crate) const LEADER_REPORTS_PATH: &str = "/v1/mesh/reports/leaders";
+/// It is followed by the name of a namespace, or by none for all of them.
+pub(crate) const HISTORY_PATH: &str = "/v1/mesh/reports/history/";
 /// Longer than a pod needs to give up on a replica that has vanished.
 const KEPT: Duration = Duration::from_secs(40);
 const REPLICA_TIMEOUT: Duration = Duration::from_secs(5);
@@ -60,10 +64,11 @@ pub(super) struct Reported {
 }
 
 impl Reports {
-    pub(super) fn record(&self, holder: &Holder, led: Vec<String>, report: Report) {
-        self.0
-            .lock()
-            .insert(holder.uid.clone(), (Instant::now(), holder.clone(), led, report));
+    /// Returns the time since the pod's previous report.
+    pub(super) fn record(&self, holder: &Holder, led: Vec<String>, report: Report) -> Option<Duration> {
+        let received = (Instant::now(), holder.clone(), led, report);
+        let (at, ..) = self.0.lock().insert(holder.uid.clone(), received)?;
+        Some(at.elapsed())
     }
 
     pub(super) fn forget_old(&self) {
@@ -125,7 +130,14 @@ impl Mesh {
             .map(|Replica| self.reports.all(detail))
     }
 
-    pub(super) async fn survey(&self, detail: Detail) -> Survey {
+    /// The history here, for another replica.
+    pub(in super::super) fn history_for(&self, ticket: &str, namespace: &str) -> Option<Recorded> {
+        let Replica = self.tickets.verify(ticket, now())?;
+        Some(self.history.lock().part(namespace, now()))
+    }
+
+    /// The answer of each other replica, with its address.
+    async fn ask_others<T: DeserializeOwned>(&self, path: &str) -> Vec<(SocketAddr, Result<T>)> {
         let slices = self
             .view
             .borrow()
@@ -133,21 +145,39 @@ impl Mesh {
             .entries()
             .slices(&self.name.namespace, &self.name.name);
         let replicas = members(slices.iter().collect(), &ServicePort::Kept(self.address.port()));
-        let others = Vec::from_iter(
-            replicas
-                .iter()
-                .filter_map(|replica| replica.address.ip())
-                .filter(|address| *address != self.address),
-        );
-        let answers = join_all(
-            others
-                .iter()
-                .map(|address| timeout(REPLICA_TIMEOUT, self.ask(*address, detail))),
-        )
-        .await;
+        let others = replicas
+            .iter()
+            .filter_map(|replica| replica.address.ip())
+            .filter(|address| *address != self.address);
+        let asked = Vec::from_iter(others.map(|address| async move {
+            let answer = timeout(REPLICA_TIMEOUT, self.ask(address, path)).await;
+            (address, answer.context("no answer").flatten())
+        }));
+        join_all(asked).await
+    }
+
+    /// The history of all replicas.
+    async fn past(&self, namespace: &str) -> Recorded {
+        let others = self.ask_others(&format!("{HISTORY_PATH}{namespace}")).await;
+        let mut all = self.history.lock().part(namespace, now());
+        for (_, answer) in others {
+            match answer {
+                Ok(part) => all.extend(part),
+                Err(_) => all.is_incomplete = true,
+            }
+        }
+        all
+    }
+
+    pub(super) async fn survey(&self, detail: Detail) -> Survey {
+        let path = match detail {
+            Detail::All => REPORTS_PATH,
+            Detail::Leaders => LEADER_REPORTS_PATH,
+        };
+        let answers = self.ask_others::<Vec<Reported>>(path).await;
         let (mut all, mut failures) = (self.reports.all(detail), Vec::new());
-        for (address, answer) in others.iter().zip(answers) {
-            match answer.context("no answer").flatten() {
+        for (address, answer) in answers {
+            match answer {
                 Ok(reports) => all.extend(reports),
                 Err(why) => failures.push(format!("the pods of the replica at {address} are missing: {why}")),
             }
@@ -172,12 +202,8 @@ impl Mesh {
         Survey { pods, failures }
     }
 
-    async fn ask(&self, replica: SocketAddr, detail: Detail) -> Result<Vec<Reported>> {
+    async fn ask<T: DeserializeOwned>(&self, replica: SocketAddr, path: &str) -> Result<T> {
         let ticket = self.tickets.issue(&Replica, now() + REPLICA_TICKET);
-        let path = match detail {
-            Detail::All => REPORTS_PATH,
-            Detail::Leaders => LEADER_REPORTS_PATH,
-        };
         let request = Request::get(path)
             .header(header::HOST, SERVER_NAME)
             .header(header::AUTHORIZATION, format!("Ticket {ticket}"));
@@ -219,11 +245,23 @@ impl Mesh {
         (ready < wanted).then(|| format!("only {ready} of {wanted} replicas are ready"))
     }
 
-    /// Who calls whom, and what needs a look.
-    pub(in super::super) async fn overview(&self, client: &kube::Client) -> Overview {
+    /// Who calls whom, and what needs a look. `past` is the namespace whose history is wanted, which is empty for all.
+    pub(in super::super) async fn overview(&self, client: &kube::Client, past: Option<&str>) -> Overview {
         let (survey, missing) = tokio::join!(self.survey(Detail::All), self.missing_replicas(client));
         // Adding up a large mesh takes a while, and must not hold up the polls on this thread.
-        let traffic = tokio::task::block_in_place(|| self.traffic(&survey));
+        let mut traffic = tokio::task::block_in_place(|| self.traffic(&survey));
+        let mut outside = None;
+        if let Some(namespace) = past {
+            let recorded = self.past(namespace).await;
+            traffic.history = recorded.edges(now());
+            outside = Some(recorded.outside());
+            if recorded.is_incomplete {
+                traffic.notes.push(
+                    "The history is incomplete, because it has too many edges or a replica did not answer."
+                        .to_owned(),
+                );
+            }
+        }
         let Survey { pods, mut failures } = survey;
         failures.extend(missing);
         let view = self.view.borrow();
@@ -269,15 +307,17 @@ impl Mesh {
         let reports = pods.iter().filter_map(|(name, last)| {
             let Reported { holder, report, .. } = last.as_ref()?;
             let account = format!("{}/{}", holder.namespace, holder.account);
-            Some((account, workload(view.pods.get(name)?), report))
+            Some((account, view.pods.get(name)?.workload(), report))
         });
         Overview {
             edges: crate::edges::sum(&Vec::from_iter(reports)),
             pods: found,
             policies: self.policies.problems(),
+            routes: self.gateways.lock().problems(),
             problems: failures,
             secrets: self.deleted_secrets.lock().iter().map(deleted_secret).collect(),
             traffic: Some(traffic),
+            outside,
         }
     }
 }
@@ -304,20 +344,6 @@ fn issuer_notice(end: Duration, now: Duration) -> Option<String> {
     ))
 }
 
-/// Name of what has made a pod, by the labels that Kubernetes gives the pods of each kind.
-pub(super) fn workload(pod: &Pod) -> &str {
-    let name = pod.name();
-    let made = if let Some(hash) = pod.label("pod-template-hash") {
-        name.rsplit_once(&format!("-{hash}-"))
-            .map(|(deployment, _)| deployment)
-    } else if pod.label("controller-revision-hash").is_some() {
-        name.rsplit_once('-').map(|(set, _)| set)
-    } else {
-        pod.label("job-name")
-    };
-    made.unwrap_or(name)
-}
-
 fn problems(report: &Report, roots: Option<u64>) -> Vec<String> {
     let mut problems = report.problems.clone();
     let version = env!("CARGO_PKG_VERSION");
@@ -333,6 +359,7 @@ fn problems(report: &Report, roots: Option<u64>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
+    use bellwether_discovery::kubernetes::Pod;
     use serde_json::json;
 
     use super::*;
@@ -353,9 +380,9 @@ mod tests {
             ("backup-x7k2p", json!({ "job-name": "backup" }), "backup"),
             ("by-hand-1", json!({}), "by-hand-1"),
         ] {
-            let pod =
+            let pod: Pod =
                 serde_json::from_value(json!({ "metadata": { "name": name, "labels": labels } })).unwrap();
-            assert_eq!(workload(&pod), expected);
+            assert_eq!(pod.workload(), expected);
         }
     }
 

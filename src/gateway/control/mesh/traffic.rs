@@ -1,15 +1,19 @@
 //! Gathers what the traffic view needs: each report with the identity of its pod, and the pods of the Services.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use bellwether_discovery::kubernetes::{EntryKind, Pod};
-use bellwether_link::traffic::TrafficReport;
+use bellwether_link::traffic::{Addressed, Outbound, TrafficReport};
 use bellwether_translate::Name;
 use serde::Deserialize;
 
-use super::reports::{Survey, workload};
-use super::{Mesh, View};
-use crate::traffic::{Backend, Sidecar, Target, Traffic};
+use super::reports::Survey;
+use super::{Mesh, View, now};
+use crate::traffic::{Backend, Kind, Sidecar, Target, Traffic, is_outside_host};
+
+/// The label of the pods that the controller makes for a Gateway.
+const GATEWAY_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
 
 #[derive(Deserialize)]
 struct ServiceEntry {
@@ -18,6 +22,8 @@ struct ServiceEntry {
 
 #[derive(Deserialize)]
 struct ServiceSpec {
+    /// A headless Service needs none.
+    #[serde(default)]
     ports: Vec<NamedPort>,
 }
 
@@ -58,7 +64,7 @@ impl Mesh {
         let mut sidecars = Vec::new();
         let mut silent = 0;
         for (name, last) in &survey.pods {
-            let Some(pod) = view.pods.get(name).filter(|pod| pod.has_sidecar()) else {
+            let Some(pod) = view.pods.get(name).filter(|pod| reports_traffic(pod)) else {
                 continue;
             };
             match last.as_ref().and_then(|last| last.report.traffic.as_deref()) {
@@ -66,15 +72,52 @@ impl Mesh {
                     pod: name,
                     account: format!("{}/{}", pod.namespace(), pod.account()),
                     workload: full_workload(pod),
+                    is_gateway: !pod.has_sidecar(),
                     report,
                 }),
                 None => silent += usize::from(pod.is_ready()),
             }
         }
-        let targets = view.targets(&sidecars);
+        let rows = sidecars.iter().flat_map(|sidecar| &sidecar.report.outbound);
+        let names: BTreeMap<_, _> = rows
+            .map(|row| ((row.addressed, &*row.service), view.target_of(row)))
+            .collect();
+        let called = names
+            .iter()
+            .filter_map(|((addressed, _), name)| Some((*addressed, name.as_deref()?)));
+        let mut targets = view.targets(&sidecars, called.collect());
+        for name in &self.gateways.lock().services {
+            if let Some(target) = view.target(name) {
+                let target = Target {
+                    kind: Kind::Gateway,
+                    ..target
+                };
+                targets.insert(name.clone(), target);
+            }
+        }
+        let with_problems = sidecars.iter().any(|sidecar| !sidecar.report.problems.is_empty());
+        let pods = Vec::from_iter(
+            view.pods
+                .values()
+                .filter(|pod| with_problems && !pod.has_ended())
+                .cloned(),
+        );
         // New endpoints cannot be published while the view is borrowed.
         drop(view);
-        let mut traffic = Traffic::merge(&sidecars, &targets);
+        let target_of = |row: &Outbound| names.get(&(row.addressed, &*row.service)).cloned().flatten();
+        let mut traffic = Traffic::merge(&sidecars, &targets, target_of);
+        let addresses = pods
+            .iter()
+            .flat_map(|pod| pod.addresses().into_iter().map(move |address| (address, pod)));
+        let by_address = BTreeMap::from_iter(addresses);
+        traffic.name_pods(|namespace, address| {
+            let pod = by_address.get(&address)?;
+            (pod.namespace() == namespace).then(|| pod.name())
+        });
+        let outdated = sidecars
+            .iter()
+            .filter(|sidecar| !sidecar.report.has_verdicts)
+            .count();
         let truncated = sidecars
             .iter()
             .filter(|sidecar| sidecar.report.is_truncated)
@@ -82,22 +125,41 @@ impl Mesh {
         let gaps = [
             ("Controller replicas that did not answer", survey.failures.len()),
             (
-                "Sidecars that report no traffic, because they are too old or cannot reach the controller",
+                "Sidecars and Gateway pods that report no traffic, because they are too old or cannot reach the controller",
                 silent,
             ),
             (
                 "Sidecars that report only their failing and busiest Services and callers",
                 truncated,
             ),
+            (
+                "Sidecars that are too old to report their calls to pods and outside hosts",
+                outdated,
+            ),
         ];
         let gaps = gaps.into_iter().filter(|(_, count)| *count > 0);
         traffic.notes = gaps.map(|(what, count)| format!("{what}: {count}.")).collect();
         traffic
     }
+
+    /// Adds a pod's report to the history. `elapsed` is the time since its previous one.
+    pub(super) fn record_history(&self, name: &Name, report: &TrafficReport, elapsed: Duration) {
+        let view = self.view.borrow();
+        if let Some(pod) = view.pods.get(name).filter(|pod| reports_traffic(pod)) {
+            let target_of = |row: &Outbound| view.target_of(row);
+            self.history
+                .lock()
+                .record(&full_workload(pod), report, target_of, elapsed, now());
+        }
+    }
+}
+
+fn reports_traffic(pod: &Pod) -> bool {
+    pod.has_sidecar() || pod.label(GATEWAY_LABEL).is_some()
 }
 
 fn full_workload(pod: &Pod) -> String {
-    format!("{}/{}", pod.namespace(), workload(pod))
+    format!("{}/{}", pod.namespace(), pod.workload())
 }
 
 fn turns_callers_away(report: &TrafficReport) -> bool {
@@ -105,8 +167,24 @@ fn turns_callers_away(report: &TrafficReport) -> bool {
 }
 
 impl View {
-    /// The Services that are called, and those whose pods may be turning away a caller that sends no reports, such as a Gateway.
-    fn targets(&self, sidecars: &[Sidecar<'_>]) -> BTreeMap<String, Target> {
+    /// The name in the view of what a row has called; none if there is no such thing.
+    fn target_of(&self, row: &Outbound) -> Option<String> {
+        if row.addressed == Addressed::Outside {
+            return is_outside_host(&row.service).then(|| row.service.clone());
+        }
+        let (namespace, name) = row.service.split_once('/')?;
+        if row.addressed == Addressed::Pod {
+            return Some(full_workload(self.pods.get(&Name::new(namespace, name))?));
+        }
+        let service = self
+            .directory
+            .entries()
+            .text(&EntryKind::Service.key(namespace, name));
+        service.map(|_| row.service.clone())
+    }
+
+    /// What is called, and the Services whose pods may be turning away a caller that sends no reports.
+    fn targets(&self, sidecars: &[Sidecar<'_>], called: Vec<(Addressed, &str)>) -> BTreeMap<String, Target> {
         let refusing = sidecars
             .iter()
             .filter(|sidecar| turns_callers_away(sidecar.report));
@@ -116,13 +194,48 @@ impl View {
         let keys = prefixes
             .iter()
             .flat_map(|prefix| self.directory.entries().keys(prefix));
-        let mut names: BTreeSet<&str> = keys.filter_map(|key| EntryKind::service_of(key)).collect();
-        let rows = sidecars.iter().flat_map(|sidecar| &sidecar.report.outbound);
-        names.extend(rows.map(|row| row.service.as_str()));
-        names
-            .into_iter()
-            .filter_map(|name| Some((name.to_owned(), self.target(name)?)))
-            .collect()
+        let services = keys.filter_map(|key| EntryKind::service_of(key));
+        let mut targets =
+            BTreeMap::from_iter(services.filter_map(|name| Some((name.to_owned(), self.target(name)?))));
+        for (addressed, name) in called {
+            if targets.contains_key(name) {
+                continue;
+            }
+            // A workload usually has the name of its Service, and is then one box with it.
+            let target = match addressed {
+                Addressed::Service | Addressed::PodOfService => self.target(name),
+                Addressed::Pod => self.target(name).or_else(|| self.workload(name)),
+                Addressed::Outside => Some(Target {
+                    kind: Kind::Outside,
+                    ..Target::default()
+                }),
+            };
+            targets.extend(target.map(|target| (name.to_owned(), target)));
+        }
+        targets
+    }
+
+    fn workload(&self, full_name: &str) -> Option<Target> {
+        let (namespace, workload) = full_name.split_once('/')?;
+        let mut target = Target {
+            kind: Kind::Workload,
+            ..Target::default()
+        };
+        // The name of a pod begins with that of its workload.
+        let pods = self.pods.range(Name::new(namespace, workload)..);
+        let near =
+            pods.take_while(|(name, _)| *name.namespace == *namespace && name.name.starts_with(workload));
+        for (name, pod) in near.filter(|(_, pod)| pod.workload() == workload) {
+            target.ready_pods += usize::from(pod.is_ready());
+            target.backends.insert(
+                name.clone(),
+                Backend {
+                    workload: full_name.to_owned(),
+                    ports: Vec::new(),
+                },
+            );
+        }
+        Some(target)
     }
 
     fn target(&self, service: &str) -> Option<Target> {
@@ -162,6 +275,7 @@ impl View {
             }
         }
         Some(Target {
+            kind: Kind::Service,
             ready_pods: ready.len(),
             backends,
         })

@@ -10,6 +10,9 @@ const LAST_BUCKET = 10_000; // The latency histograms end here, so every longer 
 const MAX_NODES = 100;
 const MAX_ROWS = 100;
 const MAX_CAUSES = 10;
+const PERIOD = 30; // Seconds that one point of the history covers.
+const PERIODS = 30;
+const NOUN = { gateway: 'Gateway', service: 'Service', workload: 'workload', outside: 'outside host' };
 const MIN_SCALE = 0.75; // A drawing that would have to be smaller than this scrolls instead.
 const SIGN = new Map([['refusing', '■'], ['waiting', '◆'], ['recovering', '◐'], ['rejecting', '◇'], ['covered', '▲'], ['later', '○']]);
 
@@ -55,7 +58,9 @@ const took = ms => ms == null ? '–' : ms >= 1000 ? `${ms === LAST_BUCKET ? '�
 const counted = (count, noun) => `${count} ${noun}${count === 1 ? '' : 's'}`;
 // Rounded down, so that 100 % means that nothing has failed.
 const success = share => share == null ? '–' : `${Math.floor(share * 1000) / 10} %`;
-const total = calls => calls.reduce((sum, call) => sum + call.requests_per_second, 0);
+// A pool of database connections is busy without opening new ones.
+const pace = of => Math.max(of.requests_per_second, of.responses_per_second ?? 0);
+const total = calls => calls.reduce((sum, call) => sum + pace(call), 0);
 
 const ruler = document.createElement('canvas').getContext('2d');
 
@@ -76,27 +81,35 @@ const address = id => `#${new URLSearchParams({ node: id })}`;
 const selected = () => new URLSearchParams(location.hash.slice(1)).get('node');
 const link = name => h('a', { href: address(serviceId(name)) }, name);
 
-/** Calls go from workloads to Services. A workload is drawn as the Services in front of it, or as a client if it has none. */
+const edgeKey = call => JSON.stringify([call.from, call.to, call.via ?? null, call.port]);
+
+/**
+ * Calls go from workloads to Services. A workload is drawn as the Services in front of it, or as a client if it has none.
+ * Calls that a Service's routes send to a backend are drawn from that Service.
+ */
 function connect({ services, calls }) {
   const nodes = new Map();
   const fronts = new Map();
   for (const service of services) {
     const id = serviceId(service.name);
     const kind = service.likely_cause ? 'cause' : service.trouble ? 'affected' : 'healthy';
-    nodes.set(id, { id, kind, name: service.name, rate: service.requests_per_second, service });
+    nodes.set(id, { id, kind, name: service.name, rate: pace(service), service });
     for (const workload of service.workloads) fronts.set(workload, [...fronts.get(workload) ?? [], id]);
   }
   const client = call => {
     const id = `workload/${call.from}`;
-    if (!nodes.has(id)) nodes.set(id, { id, kind: 'client', name: call.from, rate: 0 });
-    nodes.get(id).rate += call.requests_per_second;
+    if (!nodes.has(id)) nodes.set(id, { id, kind: call.from_gateway ? 'gateway' : 'client', name: call.from, rate: 0 });
+    nodes.get(id).rate += pace(call);
     return id;
   };
   const edges = new Map();
   for (const call of calls) {
-    for (const from of fronts.get(call.from) ?? [client(call)]) {
+    const to = nodes.get(serviceId(call.to));
+    if (to.kind === 'healthy') to.kind = call.trouble === 'denied' ? 'denied' : call.ejected_endpoints ? 'degraded' : to.kind;
+    const isRouted = call.via && nodes.has(serviceId(call.via));
+    for (const from of isRouted ? [serviceId(call.via)] : fronts.get(call.from) ?? [client(call)]) {
       const key = JSON.stringify([from, call.to]);
-      if (!edges.has(key)) edges.set(key, { from, to: serviceId(call.to), calls: [], isHurt: false });
+      if (!edges.has(key)) edges.set(key, { from, to: to.id, calls: [], isHurt: false });
       edges.get(key).calls.push(call);
       if (call.trouble) edges.get(key).isHurt = true;
     }
@@ -127,8 +140,10 @@ function show() {
   fill('notes', [...notes, ...withheld].map(note => h('p', null, note)));
   const graph = narrow(connect(view.traffic));
   showGraph(graph);
-  showProblems(view.traffic.services);
-  showCalls([...new Set(graph.edges.flatMap(edge => edge.calls))]);
+  showProblems(view.traffic);
+  const calls = [...new Set(graph.edges.flatMap(edge => edge.calls))];
+  showCalls(calls);
+  showHistory(view.traffic, calls);
 }
 
 /** Returns the verdict that colours the head, the headline, and the line below it. */
@@ -149,9 +164,11 @@ function summarise() {
     return ['failing', 'Calls are failing', hiddenCauses ? 'The likely cause is in a namespace that you may not see.' : ''];
   }
   if (hiddenCauses) return ['degraded', 'A hidden Service is failing', 'It is in a namespace that you may not see.'];
+  if (calls.some(call => call.trouble === 'denied')) return ['degraded', 'Some calls are denied', 'An egress policy keeps a pod from an outside host, which may be intended.'];
   if (calls.some(call => call.trouble)) return ['degraded', 'Some calls are refused', 'An access policy keeps a caller out, which may be intended.'];
+  if (calls.some(call => call.ejected_endpoints)) return ['degraded', 'Some pods are ejected', 'Their callers use the other pods, so users notice nothing.'];
   if (notes.length) return ['degraded', 'This view is incomplete', 'None of the Services that it shows is failing.'];
-  if (!calls.length) return ['fine', 'No recent calls', 'Calls from meshed pods to Services appear here within 20 seconds.'];
+  if (!calls.length) return ['fine', 'No recent calls', 'Calls from meshed pods and Gateways appear here within 20 seconds.'];
   return ['fine', 'No Service is failing', ''];
 }
 
@@ -164,31 +181,34 @@ function showHead() {
   if (!view) return;
   const isLive = verdict !== 'lost';
   const { services, calls } = view.traffic;
-  const totals = { Services: services.length, 'in trouble': services.filter(each => each.trouble).length, 'calls a second': short(total(calls)) };
+  const totals = { Services: services.length, 'in trouble': services.filter(each => each.trouble).length, 'calls a second': short(total(calls.filter(call => !call.via))) };
   fill('scope', view.namespace ? `namespace ${view.namespace}` : 'all namespaces');
   fill('clock', isLive ? `live, ${clock(view.time)}` : 'not live');
   fill('totals', isLive && Object.entries(totals).map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value))));
 }
 
-/** Describes the selected Service, or else the likely causes. */
-function showProblems(services) {
+/** Describes the selected Service, or else the likely causes, and what has a problem that no user notices. */
+function showProblems({ services, calls }) {
   const chosen = services.find(service => serviceId(service.name) === selected());
-  const described = chosen ? [chosen] : services.filter(service => service.likely_cause);
-  const omitted = described.length - MAX_CAUSES;
+  const marked = new Set(calls.filter(call => call.ejected_endpoints || call.egress).map(call => call.to));
+  const causes = services.filter(service => service.likely_cause);
+  const others = services.filter(service => !service.trouble && marked.has(service.name) && service.problems.length);
+  const described = chosen ? [chosen] : [...causes, ...others];
+  const omitted = chosen ? 0 : causes.length - MAX_CAUSES;
   fill('problems', described.slice(0, MAX_CAUSES).map(service => [serviceRow(service), service.problems.map(problemRow)]),
     omitted > 0 && h('p', { class: 'well' }, `Run bellwether-gateway check to see ${counted(omitted, 'more likely cause')}.`));
 }
 
 function serviceRow(service) {
-  const [tone, state] = service.likely_cause ? ['refusing', '■ likely cause'] : service.trouble ? ['waiting', '◆ affected'] : ['fine', '● healthy'];
+  const [tone, state] = service.likely_cause ? ['refusing', '■ likely cause'] : service.trouble ? ['waiting', '◆ affected'] : service.problems.length ? ['covered', '▲ has a problem'] : ['fine', '● healthy'];
   const list = (title, items) => items.length > 0 && h('p', null, title, items.map((item, index) => [index ? ', ' : ': ', item]));
   return h('div', { class: `row ${tone}` },
     h('div', { class: 'what' }, h('b', null, link(service.name)), h('span', { class: 'state' }, state)),
     h('div', { class: 'facts' },
-      service.summary !== '' && h('p', null, `This Service ${service.summary}.`),
+      service.summary !== '' && h('p', null, `This ${NOUN[service.kind] ?? NOUN.service} ${service.summary}.`),
       list('Likely cause', service.caused_by.map(link)),
       list('Refused service accounts', service.refused_callers),
-      h('small', null, `${counted(service.ready_pods, 'ready pod')} · ${figures(service)}`)));
+      h('small', null, service.kind !== 'outside' && `${counted(service.ready_pods, 'ready pod')} · `, figures(service))));
 }
 
 function problemRow(problem) {
@@ -200,7 +220,7 @@ function problemRow(problem) {
     cell('why', 'Why'), cell('does', 'What the sidecar does'), cell('you', 'What you can do'));
 }
 
-const figures = of => `${rate(of.requests_per_second)} · success ${success(of.success_rate)} · p99 ${took(of.p99_ms)}`;
+const figures = of => `${rate(pace(of))} · success ${success(of.success_rate)} · p99 ${took(of.p99_ms)}`;
 
 // The drawing.
 
@@ -250,14 +270,15 @@ function drawEdge(edge, route) {
 function drawNode(node, { x, y }) {
   const { id, kind, name, service } = node;
   const slash = name.indexOf('/');
-  const badge = { cause: '■ likely cause', affected: '◆ affected', client: 'client' }[kind];
+  const badge = { cause: '■ likely cause', affected: '◆ affected', degraded: '▲ pod ejected', denied: '◇ denied', client: 'client', gateway: 'Gateway' }[kind];
+  const isOutside = service?.kind === 'outside';
   const room = BOX.width - 18;
   const numbers = [rate(node.rate), service?.success_rate != null && `${success(service.success_rate)} ok`].filter(Boolean).join(' · ');
   const isSelected = id === selected();
-  return s('a', { class: `node ${kind}`, href: isSelected ? '#' : address(id), 'data-id': id, 'aria-current': isSelected, transform: `translate(${x} ${y - BOX.height / 2})` },
+  return s('a', { class: `node ${kind}${isOutside ? ' outside' : ''}`, href: isSelected ? '#' : address(id), 'data-id': id, 'aria-current': isSelected, transform: `translate(${x} ${y - BOX.height / 2})` },
     s('title', null, service ? `${name} ${service.summary}\n${figures(service)}` : name),
-    s('rect', { ...BOX, rx: 6 }),
-    s('text', { x: 9, y: 17 }, fitted(name.slice(0, slash), '12px', badge ? room - 7 * badge.length : room)),
+    s('rect', { ...BOX, rx: isOutside ? 14 : 6 }),
+    s('text', { x: 9, y: 17 }, fitted(isOutside ? 'outside' : name.slice(0, slash), '12px', badge ? room - 7 * badge.length : room)),
     s('text', { class: 'badge', x: 9 + room, y: 17, 'text-anchor': 'end' }, badge),
     s('text', { class: 'title', x: 9, y: 36 }, fitted(name.slice(slash + 1), '650 14px', room)),
     s('text', { x: 9, y: 54 }, numbers));
@@ -266,9 +287,10 @@ function drawNode(node, { x, y }) {
 // The table.
 
 function showCalls(calls) {
-  const titles = ['caller', 'Service', 'port', 'rate', 'success', 'p50', 'p95', 'p99', 'retries', 'refused', 'state'];
+  const titles = ['caller', 'Service', 'port', 'rate', 'success', 'p50', 'p95', 'p99', 'retries', 'refused', 'given up', 'state'];
   const state = call => [
     call.trouble?.replace('_', ' '),
+    call.egress === 'would_be_denied' && 'would be denied',
     call.open_breakers && counted(call.open_breakers, 'open breaker'),
     call.ejected_endpoints && counted(call.ejected_endpoints, 'ejected endpoint'),
   ].filter(Boolean).join(', ');
@@ -277,11 +299,54 @@ function showCalls(calls) {
   fill('calls-note', 'as the callers see them', calls.length > MAX_ROWS && ` · ${MAX_ROWS} of ${calls.length}, failing ones first`);
   fill('calls', h('table', null, h('tr', null, titles.map(title => h('th', { scope: 'col' }, title))),
     calls.slice(0, MAX_ROWS).map(call => h('tr', null,
-      cell(call.from), cell(link(call.to)), cell(`${call.port} ${call.protocol.toUpperCase()}`),
-      cell(rate(call.requests_per_second)), cell(success(call.success_rate), call.trouble),
+      cell(call.from), cell([link(call.to), call.via && ` via ${call.via}`]), cell(`${call.port} ${call.protocol.toUpperCase()}`),
+      cell(rate(pace(call))), cell(success(call.success_rate), call.trouble),
       [call.p50_ms, call.p95_ms, call.p99_ms].map(ms => cell(took(ms))),
-      [call.retries_per_second, call.refusals_per_second].map(each => cell(each ? rate(each) : '–')),
+      [call.retries_per_second, call.refusals_per_second, call.abandoned_per_second].map(each => cell(each ? rate(each) : '–')),
       cell(state(call), call.trouble)))));
+}
+
+// The history.
+
+/** Shows the past of these calls, and of those that have ended unless the view is narrowed to others. */
+function showHistory({ history = [], calls: all }, calls) {
+  const [live, shown] = [all, calls].map(each => new Set(each.map(edgeKey)));
+  const search = $('search').value.trim().toLowerCase();
+  const hasFailed = edge => edge.points.some(point => point.failing);
+  const isNamed = name => selected() ? [serviceId(name), `workload/${name}`].includes(selected()) : name.toLowerCase().includes(search);
+  const isWanted = edge => shown.has(edgeKey(edge)) || ((isNamed(edge.from) || isNamed(edge.to)) && (!$('only-trouble').checked || hasFailed(edge)));
+  const edges = history.filter(isWanted).sort((a, b) => hasFailed(b) - hasFailed(a));
+  $('past').hidden = !history.length;
+  fill('history-note', 'one bar for each half minute', edges.length > MAX_ROWS && ` · ${MAX_ROWS} of ${edges.length}, failing ones first`);
+  const last = Math.max(Math.floor(view.time / 1000 / PERIOD), ...edges.slice(0, MAX_ROWS).map(edge => edge.points.at(-1).time / PERIOD));
+  const titles = ['caller', 'Service', 'port', 'rate', 'failed', 'p95', 'state'];
+  fill('history', h('table', null, h('tr', null, titles.map(title => h('th', { scope: 'col' }, title))),
+    edges.slice(0, MAX_ROWS).map(edge => h('tr', null,
+      h('td', null, edge.from), h('td', null, edge.to, edge.via && ` via ${edge.via}`), h('td', null, `${edge.port} ${edge.protocol.toUpperCase()}`),
+      chart(edge, last, point => point.calls_per_second, rate),
+      chart(edge, last, point => point.success_rate == null ? null : 1 - point.success_rate, success, 1),
+      chart(edge, last, point => point.p95_ms, took),
+      h('td', { class: hasFailed(edge) && 'hurt' }, story(edge, live.has(edgeKey(edge))))))));
+}
+
+function story({ points }, isLive) {
+  const end = points.findLastIndex(point => point.failing);
+  if (end < 0) return isLive ? '' : `ended ${clock((points.at(-1).time + PERIOD) * 1000)}`;
+  const began = clock(points[points.findLastIndex((point, index) => index < end && !point.failing) + 1].time * 1000);
+  return isLive && end === points.length - 1 ? `failing since ${began}` : `failed ${began} to ${clock((points[end].time + PERIOD) * 1000)}`;
+}
+
+/** One bar for each period, scaled to the highest, whose value is written beside them. */
+function chart({ points }, last, valueOf, text, top = 0) {
+  const [step, height] = [3, 20];
+  const known = points.filter(point => valueOf(point) != null);
+  const highest = Math.max(0, ...known.map(valueOf));
+  const bar = point => {
+    const size = Math.max(1, height * valueOf(point) / (Math.max(top, highest) || 1));
+    const x = (PERIODS - 1 - last + point.time / PERIOD) * step;
+    return s('rect', { x, y: height - size, width: step - 1, height: size, class: point.failing && 'hurt' }, s('title', null, `${clock(point.time * 1000)}: ${text(valueOf(point))}`));
+  };
+  return h('td', { class: 'chart' }, s('svg', { width: PERIODS * step, height, role: 'img' }, known.map(bar)), h('small', null, known.length ? `≤ ${text(highest).replace('≥ ', '')}` : '–'));
 }
 
 // Updates.

@@ -36,7 +36,11 @@ impl AttemptGuard {
             return false;
         }
         let left = cx.time.clock.borrow().left(now);
-        self.with_watch(|watch, attempt| watch.look(attempt, cx.page(), left, now))
+        let should_move = self.with_watch(|watch, attempt| watch.look(attempt, cx.page(), left, now));
+        if let Some(outgoing) = &cx.view.outgoing {
+            outgoing.metrics.note_hanging(self.load().hanging());
+        }
+        should_move
     }
 
     /// Reports an attempt that has ended while it waited.

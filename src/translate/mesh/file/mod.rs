@@ -19,12 +19,15 @@ use super::{Files, Identity, Pod, Services};
 use crate::api::Labels;
 use crate::kind::{Kind, Name};
 use crate::objects::{Object, Objects};
+use crate::policy::egress::{self, EgressPolicies, EgressPolicy};
 use crate::translation::{Event, File, ROOT_FILE, Translation};
 use crate::yaml::{entry, keys};
 
 /// Name of the ConfigMap with the additions, in each namespace.
 pub(super) const CONFIG_MAP: &str = "bellwether";
 const ROUTES_FILE: &str = "routes.yaml";
+/// It is included with the files of the Services, and after all of them.
+const EGRESS_FILE: &str = "service-outside.yaml";
 
 /// Makes the files of any pod.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -32,6 +35,7 @@ pub struct SidecarFiles {
     identity: Identity,
     defaults: Defaults,
     namespaces: BTreeMap<Arc<str>, Namespace>,
+    egress: EgressPolicies,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -83,6 +87,7 @@ impl SidecarFiles {
         identity: &Identity,
         defaults: &Defaults,
         services: &Services,
+        egress: EgressPolicies,
         objects: &Objects,
         translation: &mut Translation,
     ) {
@@ -127,6 +132,7 @@ impl SidecarFiles {
             identity: identity.clone(),
             defaults: defaults.clone(),
             namespaces,
+            egress,
         };
         if **known != next {
             *known = Arc::new(next);
@@ -200,6 +206,31 @@ impl SidecarFiles {
     /// # Errors
     /// Its rules are not known. A pod that has files must keep them, and a new one must wait.
     pub fn of(&self, pod: &Pod) -> Result<Files, String> {
+        self.with_egress(pod, &Vec::from_iter(self.egress_of(pod)))
+    }
+
+    /// The same for a sidecar that is older than egress policies, and would refuse a file that has one.
+    ///
+    /// # Errors
+    /// As for [`Self::of`].
+    #[doc(hidden)]
+    pub fn without_egress(&self, pod: &Pod) -> Result<Files, String> {
+        self.with_egress(pod, &[])
+    }
+
+    /// True if an egress policy is enforced for this pod.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn restricts_egress(&self, pod: &Pod) -> bool {
+        self.egress_of(pod).any(EgressPolicy::is_enforced)
+    }
+
+    fn egress_of(&self, pod: &Pod) -> impl Iterator<Item = &EgressPolicy> {
+        let policies = self.egress.get(pod.namespace()).into_iter().flatten();
+        policies.filter(|policy| policy.covers(pod))
+    }
+
+    fn with_egress(&self, pod: &Pod, policies: &[&EgressPolicy]) -> Result<Files, String> {
         let name = pod.namespace();
         let additions = self.additions(name)?;
 
@@ -213,6 +244,13 @@ impl SidecarFiles {
                 .filter(|name| is_plain_text_pattern(name))
                 .collect();
         }
+        if !policies.is_empty() {
+            let written = mesh["egress"].as_array().cloned().unwrap_or_default();
+            mesh["egress"] = written
+                .into_iter()
+                .chain(policies.iter().map(|policy| policy.entry().clone()))
+                .collect();
+        }
         let mut telemetry = keys(additions.telemetry.clone());
         if let Some(tracing) = &self.defaults.tracing {
             telemetry.entry("tracing").or_insert_with(|| tracing.clone());
@@ -224,9 +262,14 @@ impl SidecarFiles {
             additions.settings.clone(),
             entry("include", &json!(["rules-*.yaml", ROUTES_FILE, "service-*.yaml"])),
         ];
-        Ok(Files::from([
+        let mut files = Files::from([
             (ROOT_FILE.to_owned(), File::new(&root.concat())),
             (ROUTES_FILE.to_owned(), additions.routes.clone()),
-        ]))
+        ]);
+        let routes = egress::routes(policies);
+        if !routes.is_empty() {
+            files.insert(EGRESS_FILE.to_owned(), File::new(&format!("routes:\n{routes}")));
+        }
+        Ok(files)
     }
 }

@@ -1,0 +1,181 @@
+//! Requests to a pod or an outside host, and each backend's share of the requests on a weighted route.
+//!
+//! One connection can carry requests for several hosts, so each host gets its own view of the snapshot, with the address that the
+//! egress policy has cleared. Nearly all connections have one host, which is judged once for each snapshot.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bellwether_core::status::Loss;
+use bellwether_core::{AttemptOutcome, Reason};
+use bellwether_headers::HeaderFlags;
+use bellwether_net::PeerInfo;
+use bellwether_snapshot::mesh::{Clearance, DirectCall};
+use bellwether_telemetry::calls::{CallFailure, CallMetrics, WaitEnd};
+use bellwether_wire::{Inbound, LocalFuture, Reply};
+
+use super::opening::name_in_authority;
+use crate::Worker;
+use crate::forward::body::Body;
+use crate::request::cx::RequestCx;
+use crate::request::steps;
+use crate::request::view::ConnectionView;
+
+const GRPC_PERMISSION_DENIED: u8 = 7;
+
+/// The requests of one connection to one target.
+#[derive(Debug, Clone)]
+pub(crate) struct OutgoingRequests {
+    pub(crate) metrics: Arc<CallMetrics>,
+    /// Set if the egress policy refuses them.
+    pub(crate) denial: Option<Arc<str>>,
+}
+
+/// The view for the host of the last request, with that host as it was sent. It ends with the view that it was made from.
+pub(crate) type ViewOfHost = RefCell<Option<(Box<[u8]>, Rc<ConnectionView>)>>;
+
+/// Serves a request on a connection to an address that is no Service's.
+pub(crate) fn serve(
+    worker: &Rc<Worker>,
+    call: &Rc<DirectCall>,
+    view: Rc<ConnectionView>,
+    peer: &Rc<PeerInfo>,
+    inbound: Inbound,
+) -> LocalFuture<Reply<Body>> {
+    let host = if call.is_outside { authority(&inbound) } else { &[] };
+    let known = view
+        .of_host
+        .borrow()
+        .as_ref()
+        .filter(|(last, _)| **last == *host)
+        .map(|(_, known)| Rc::clone(known));
+    if let Some(known) = known {
+        return steps::serve(worker, known, peer, inbound);
+    }
+    let host = Box::from(host);
+    let (worker, call, peer) = (Rc::clone(worker), Rc::clone(call), Rc::clone(peer));
+    Box::pin(async move {
+        let of_host = view_of_host(&worker, &call, &view, host).await;
+        drop(view);
+        steps::serve(&worker, of_host, &peer, inbound).await
+    })
+}
+
+/// The host by which the request will be routed.
+fn authority(inbound: &Inbound) -> &[u8] {
+    let request = &inbound.request;
+    match request.uri.authority() {
+        Some(authority) => authority.as_str().as_bytes(),
+        None => (request.headers.of_kind(HeaderFlags::HOST).next()).map_or(&[], |value| value.as_bytes()),
+    }
+}
+
+async fn view_of_host(
+    worker: &Worker,
+    call: &DirectCall,
+    view: &ConnectionView,
+    host: Box<[u8]>,
+) -> Rc<ConnectionView> {
+    let name = name_in_authority(&host);
+    let egress = view
+        .listener()
+        .and_then(|listener| listener.options().egress.as_ref());
+    let egress = egress.filter(|_| call.is_outside);
+    let clearance: Clearance = match egress {
+        Some(egress) => {
+            egress
+                .clear(&egress.enforced, call.address, name.as_deref())
+                .await
+        }
+        None => Ok(call.address),
+    };
+    let metrics = worker.metrics.calls_to(call.key(name.as_deref(), true));
+    super::report(egress, &metrics, &clearance, name.as_deref());
+    let other_address = clearance
+        .as_ref()
+        .ok()
+        .filter(|address| **address != call.address);
+    let requests = OutgoingRequests {
+        metrics,
+        denial: clearance.as_ref().err().cloned(),
+    };
+    let of_host = Rc::new(view.with_outgoing(requests, other_address.copied()));
+    // A denial may be due to a lookup that has failed, so the next request is judged anew.
+    if clearance.is_ok() {
+        view.of_host.replace(Some((host, Rc::clone(&of_host))));
+    }
+    of_host
+}
+
+impl RequestCx {
+    /// Ends the wait that began with the request. Call this before the time of the response head is recorded.
+    #[inline]
+    pub(crate) fn end_outgoing_wait(&self) {
+        if let Some(outgoing) = &self.view.outgoing
+            && self.record.ttfb.is_none()
+        {
+            outgoing.metrics.end_wait(match self.record.reason {
+                None => WaitEnd::Responded(self.age()),
+                Some(Reason::ClientClosed) if self.record.was_patient => WaitEnd::GivenUp,
+                Some(_) => WaitEnd::Over,
+            });
+        }
+    }
+
+    /// Counts a request that has ended for what it has called, unless the counters of its route already tell that.
+    #[inline]
+    pub(crate) fn count_call(&self, is_lost: bool) {
+        if let Some(outgoing) = &self.view.outgoing {
+            self.end_outgoing_wait();
+            let failure = match &outgoing.denial {
+                Some(_) => Some(CallFailure::Denied),
+                None => self.call_failure(is_lost),
+            };
+            if let Some(route) = failure.and_then(|_| self.route()) {
+                outgoing.metrics.note_failed_route(&route.name);
+            }
+            outgoing
+                .metrics
+                .count_call(failure, self.attempts.saturating_sub(1));
+        } else if self
+            .route()
+            .is_some_and(|route| route.action.clusters().len() > 1)
+        {
+            self.count_share(is_lost);
+        }
+    }
+
+    #[inline(never)]
+    fn count_share(&self, is_lost: bool) {
+        let Some(metrics) = self
+            .cluster_in_use()
+            .and_then(|cluster| cluster.metrics.calls_to_count())
+        else {
+            return;
+        };
+        if let Some(time) = self.record.ttfb.filter(|_| !self.record.is_error) {
+            metrics.begin_wait();
+            metrics.end_wait(WaitEnd::Responded(time));
+        }
+        metrics.count_call(self.call_failure(is_lost), self.attempts.saturating_sub(1));
+    }
+
+    /// Sorts the request as the counters of a route do.
+    fn call_failure(&self, is_lost: bool) -> Option<CallFailure> {
+        let record = &self.record;
+        match (self.outcome(), record.reason) {
+            (AttemptOutcome::Failure(_), Some(reason)) => Some(CallFailure::Lost(Loss::Ended(reason))),
+            (AttemptOutcome::Failure(_), None) => Some(CallFailure::Status(record.status)),
+            (_, Some(reason)) if is_lost => self
+                .loss(reason, self.worker.tools.wheel.now())
+                .map(CallFailure::Lost),
+            (AttemptOutcome::Pushback(_), _) | (_, Some(Reason::RateLimited)) => Some(CallFailure::Limited),
+            (_, Some(Reason::ClientClosed)) if record.ttfb.is_none() => Some(CallFailure::Cancelled),
+            _ if record.status == 403 || record.grpc_status == Some(GRPC_PERMISSION_DENIED) => {
+                Some(CallFailure::Forbidden)
+            }
+            _ => None,
+        }
+    }
+}

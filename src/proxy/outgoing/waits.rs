@@ -1,0 +1,149 @@
+//! How long the client of a TCP connection waits for its server, without knowing their protocol.
+//!
+//! A wait begins when the client sends something, and ends with the server's next byte. Not every message asks for a response, so
+//! a wait without one is only evidence, and `status` needs many of them before it reports anything.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_core::Moment;
+use bellwether_core::blame::FIRST_LOOK;
+use bellwether_telemetry::calls::{CallMetrics, WaitEnd};
+
+/// The waits of one connection.
+#[derive(Debug)]
+pub(crate) struct Waits {
+    metrics: Arc<CallMetrics>,
+    has_carried: bool,
+    wait: Option<Wait>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Wait {
+    /// The time of the client's last bytes. Earlier ones may have been an acknowledgement that needed no response.
+    since: Moment,
+    /// The silence before those bytes. A client that gives up often says goodbye first, as TLS does.
+    before: Duration,
+}
+
+impl Waits {
+    /// For a connection that has just been opened.
+    pub(crate) fn new(metrics: Arc<CallMetrics>, now: Moment) -> Self {
+        metrics.connection_opened();
+        let mut waits = Self {
+            metrics,
+            has_carried: false,
+            wait: None,
+        };
+        if waits.metrics.server_speaks_first() {
+            waits.begin(now);
+        }
+        waits
+    }
+
+    fn begin(&mut self, now: Moment) {
+        let before = self.wait.map(|wait| now.since(wait.since));
+        if before.is_none() {
+            self.metrics.begin_wait();
+        }
+        self.wait = Some(Wait {
+            since: now,
+            before: before.unwrap_or_default(),
+        });
+    }
+
+    fn note_bytes(&mut self, is_from_server: bool) {
+        if !std::mem::replace(&mut self.has_carried, true) {
+            self.metrics.note_first_speaker(is_from_server);
+        }
+    }
+
+    pub(crate) fn client_sent(&mut self, now: Moment) {
+        self.note_bytes(false);
+        self.begin(now);
+    }
+
+    /// The clock is read only for the first bytes of a response.
+    pub(crate) fn server_sent(&mut self, now: impl FnOnce() -> Moment) {
+        self.note_bytes(true);
+        if let Some(wait) = self.wait.take() {
+            self.metrics.end_wait(WaitEnd::Responded(now().since(wait.since)));
+        }
+    }
+
+    /// A client that closes its half right after its message has not given up: it is done, or still expects the response.
+    pub(crate) fn client_finished(&mut self, now: Moment) {
+        let was_patient = |wait: &mut Wait| now.since(wait.since).max(wait.before) >= FIRST_LOOK;
+        if self.wait.take_if(was_patient).is_some() {
+            self.metrics.end_wait(WaitEnd::GivenUp);
+        }
+    }
+}
+
+impl Drop for Waits {
+    fn drop(&mut self) {
+        self.metrics.connection_closed();
+        if self.wait.is_some() {
+            self.metrics.end_wait(WaitEnd::Over);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_telemetry::calls::{CallKey, CallTarget};
+    use bellwether_telemetry::{Recorder, RecorderSettings};
+
+    use super::*;
+
+    /// Plays connections in which `c` is the client's message, `s` the server's, `x` the client's close, and `.` a second.
+    /// Returns the number of responses that were quick, that were slow, and that were given up.
+    fn play(connections: &[&str]) -> [u64; 3] {
+        let key = CallKey {
+            target: CallTarget::Service("shop/db".into()),
+            port: 1,
+            is_http: false,
+        };
+        let metrics = Recorder::new(RecorderSettings::default()).process().calls_to(key);
+        let mut now = Moment::ZERO;
+        for events in connections {
+            let mut waits = Waits::new(Arc::clone(&metrics), now);
+            for event in events.chars() {
+                match event {
+                    'c' => waits.client_sent(now),
+                    's' => waits.server_sent(|| now),
+                    'x' => waits.client_finished(now),
+                    _ => now = now.plus(Duration::from_secs(1)),
+                }
+            }
+        }
+        let totals = metrics.waits();
+        assert_eq!(totals.waiting, 0);
+        let quick = metrics
+            .latency()
+            .filter(|(lower, ..)| lower.is_zero())
+            .map(|(.., count)| count)
+            .sum();
+        [quick, totals.responded - quick, totals.given_up]
+    }
+
+    #[test]
+    fn a_wait_lasts_from_the_clients_last_bytes_to_the_servers_first() {
+        assert_eq!(play(&["ccs.sc..s.x"]), [1, 1, 0]);
+        assert_eq!(
+            play(&["csc....cs"]),
+            [2, 0, 0],
+            "an acknowledgement, and later a request"
+        );
+    }
+
+    #[test]
+    fn only_a_client_that_has_waited_gives_up() {
+        assert_eq!(play(&["c..xs"]), [0, 0, 1]);
+        assert_eq!(play(&["c..cx"]), [0, 0, 1], "it says goodbye");
+        assert_eq!(play(&["cs..cx"]), [1, 0, 0], "it says goodbye after its response");
+        assert_eq!(play(&["cx..s"]), [0, 1, 0], "it closes its half, and waits");
+        assert_eq!(play(&["..x"]), [0, 0, 0], "it never asked");
+        assert_eq!(play(&["sx", "..x"]), [0, 0, 1], "the greeting is missing");
+    }
+}
