@@ -173,7 +173,7 @@ async def steady_cost(controller: Process, options: argparse.Namespace) -> Json:
     began, used, most, view = time.monotonic(), cpu_seconds(controller), 0.0, b""
     while time.monotonic() < began + options.view_cost:
         if options.rows:
-            view = await output("curl", "-skf", "-H", "x-bellwether-token: viewer", f"https://127.0.0.1:{PORT}/v1/mesh/edges")
+            view = await output("curl", "-skf", "-H", "x-bellwether-token: viewer", f"https://127.0.0.1:{PORT}/v1/mesh/edges?history=")
         most = max(most, mebibytes(controller, "VmRSS"))
         await asyncio.sleep(REFRESH)
     cost = {"cores": (cpu_seconds(controller) - used) / (time.monotonic() - began), "memory": most}
@@ -181,6 +181,8 @@ async def steady_cost(controller: Process, options: argparse.Namespace) -> Json:
         calls = json.loads(view)["traffic"]["calls"]
         if sum(call["requests_per_second"] for call in calls) < 100 * options.rows * options.sidecars:
             raise RuntimeError("the view lacks calls that the sidecars have reported")
+        if not json.loads(view)["traffic"]["history"]:
+            raise RuntimeError("the view has no history")
         print(f"the view has {len(calls)} rows in {len(view) / 2**20:.1f} MiB of JSON")
     return cost
 

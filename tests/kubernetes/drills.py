@@ -6,6 +6,7 @@ import sys
 from pathlib import Path
 
 from drills_check import deleted_secret, failed_calls, rolling_update
+from drills_egress import canary_recipe, egress, three_incidents
 from drills_lab import CHART_FOLDER, MeshLab
 from drills_leaders import postgres_leader, redis_leader
 from drills_manifests import manifests
@@ -36,6 +37,9 @@ LONG = [
     likely_cause,
     view_rights,
     failed_calls,
+    three_incidents,
+    egress,
+    canary_recipe,
     deleted_secret,
     api_requests,
     manifests,

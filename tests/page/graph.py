@@ -13,6 +13,7 @@ import random
 import subprocess
 import tempfile
 import threading
+import time
 from collections.abc import Iterator
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
@@ -145,6 +146,23 @@ def incident(cluster: Cluster, browser: Browser, out: Path) -> None:
     browser.shows("#calls", long)
 
 
+def outside(cluster: Cluster, browser: Browser, out: Path) -> None:
+    cluster.show([("edge", "web")])
+    traffic = cluster.traffic
+    denied = {"from": "shop/web", "to": MARKUP, "port": 443, "protocol": "tcp", "trouble": "denied", "egress": "denied"}
+    start = int(time.time()) // 30 * 30 - 600
+    points = [{"time": start + 30 * step, "calls_per_second": 5, "success_rate": int(step < 15), "failing": step >= 15} for step in range(20)]
+    cluster.traffic = {
+        "calls": [traffic["calls"][0] | {"from_gateway": True}, FIGURES | denied | {"success_rate": 0}],
+        "services": [*traffic["services"], FIGURES | {"name": MARKUP, "kind": "outside", "success_rate": 0}],
+        "history": [denied | {"points": points}],
+    }
+    browser.shows("#history", MARKUP)
+    assert (nodes(browser, ".node.gateway"), nodes(browser, ".node.denied")) == ({"edge"}, {MARKUP})
+    assert browser.run("document.images.length") == 0
+    look(browser, out / "graph-outside")
+
+
 def crowd(cluster: Cluster, browser: Browser, out: Path) -> None:
     chance = random.Random(1)
     tiers = [[f"{name}-{number}" for number in range(count)] for name, count in [("edge", 3), ("web", 8), ("api", 14), ("core", 14), ("db", 10)]]
@@ -210,6 +228,7 @@ def main() -> None:
             assert browser.console(), "the browser's refusals are not seen in its console"
             browser.shows("#headline", "No recent calls")
             incident(cluster, browser, args.out)
+            outside(cluster, browser, args.out)
             crowd(cluster, browser, args.out)
             staleness(cluster, browser)
         browser.shows("#subline", "does not respond")
