@@ -317,8 +317,8 @@ const UNSEEN: &[&str] = &[
     "caller_rule.peers", "caller_rule.set", "cluster.service.name", "cluster.service.node_local", "leader.sentinel.cluster",
     "route.match.service",
     // Not in the description of a snapshot.
-    "acme.dns.rfc2136.secret", "acme.external_account.hmac_key",
     "mesh.egress.mode", "mesh.egress.name", "mesh.egress.rule.hosts", "mesh.egress.rule.http", "mesh.egress.rule.ports",
+    "acme.dns.rfc2136.secret", "acme.external_account.hmac_key",
     "listener.accept_from", "listener.postgres.allow_roles", "listener.postgres.trust",
     "listener.postgres.consistency.on_lost", "endpoint.health_check_port", "endpoint.labels", "runtime.session_keys",
     // Used while the file is read or tested.
