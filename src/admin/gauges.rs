@@ -9,6 +9,7 @@ use bellwether_telemetry::CurrentHandles;
 pub(super) fn prepare_scrape(context: &AdminContext) {
     mark_current(context);
     let snapshot = context.cell.load();
+    (context.recorder.process()).set_cache(bellwether_snapshot::cache::usage(&snapshot));
     let now = context.clock.now();
     let today = since_epoch();
     let mut breakers: Vec<_> = snapshot

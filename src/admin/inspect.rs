@@ -71,6 +71,7 @@ const PATHS: &[&str] = &[
     "GET /api/v1/tap",
     "POST /api/v1/explain",
     "POST /api/v1/explain/sql",
+    "POST /api/v1/cache/purge",
     "POST /api/v1/reload",
     "POST /api/v1/drain",
     "POST /api/v1/undrain",

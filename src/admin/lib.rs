@@ -12,6 +12,7 @@
 
 mod agenda;
 mod breakers;
+mod cache;
 mod command;
 mod content;
 mod context;
@@ -123,6 +124,7 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/tap", get(tap::tap))
         .route("/explain", post(operate::explain))
         .route("/explain/sql", post(postgres::explain))
+        .route("/cache/purge", post(cache::purge))
         .route("/reload", post(operate::reload))
         .route("/log", get(inspect::log).put(operate::log))
         .merge(order_routes(context));

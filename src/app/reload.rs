@@ -305,7 +305,9 @@ impl Supervisor {
             plan.access_output.as_ref(),
         );
         self.plan = plan;
+        let before = self.cell.load();
         self.publish(Arc::new(snapshot));
+        bellwether_snapshot::cache::follow_reload(&before, &self.cell.load());
         self.listen(fresh);
         // It may never have seen the files as they were read now, and would then miss their return to what it knows.
         self.tasks.watches.stop(&Watched::Config);

@@ -89,6 +89,11 @@ Examples:
   bellwether reload --dry-run   # preview the changes
   bellwether reload --wait      # apply them, and wait until the proxy is ready";
 
+pub(crate) const CACHE: &str = "\
+Examples:
+  bellwether cache purge shop                        # everything that the route `shop` has stored
+  bellwether cache purge https://example.com/blog/   # all URLs that begin like this";
+
 pub(crate) const DRAIN: &str = "\
 Example:
   bellwether drain --wait --max 2m   # wait up to two minutes for the last request to finish";

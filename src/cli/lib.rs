@@ -1,5 +1,6 @@
 //! The command line: one subcommand per file.
 
+mod cache;
 pub mod capture;
 pub mod check;
 pub mod client;
@@ -63,6 +64,9 @@ enum Job {
     /// Open a circuit breaker for maintenance, or close it again
     #[command(after_help = examples::BREAKER)]
     Breaker(orders::BreakerArgs),
+    /// Purge responses from the cache of a running proxy
+    #[command(after_help = examples::CACHE)]
+    Cache(cache::CacheArgs),
     /// Drain an endpoint for maintenance, or simulate its failure in a drill
     #[command(after_help = examples::ENDPOINT)]
     Endpoint(orders::EndpointArgs),
@@ -136,6 +140,7 @@ pub fn main() -> ExitCode {
         Some(Job::Events(args)) => events::run(&args),
         Some(Job::Tap(args)) => tap::run(&args),
         Some(Job::Breaker(args)) => orders::breaker(&args),
+        Some(Job::Cache(args)) => cache::run(&args),
         Some(Job::Endpoint(args)) => orders::endpoint(&args),
         Some(Job::Capture(args)) => capture::run(&args),
         Some(Job::Explain(args)) => explain::run(&args),

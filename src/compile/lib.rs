@@ -13,6 +13,7 @@ mod access_files;
 mod acme;
 mod allow;
 mod breaker;
+mod cache;
 mod capture;
 mod client_auth;
 mod cluster;

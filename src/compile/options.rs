@@ -42,6 +42,7 @@ pub(super) fn add(
     if !cx.login_clusters.is_empty() {
         options.questions = super::allow::questions(&policy.allow, cx);
     }
+    options.cache = super::cache::rules(&route, written, policy, cx).map(Box::new);
     options.is_unlogged = !policy.access_log.value;
     options.has_https_redirects =
         (written.rewrite.as_ref()).is_some_and(|rewrite| rewrite.https_redirects.value);

@@ -1,7 +1,9 @@
-//! Content that the proxy holds itself, as written: folders of files, and buffers for bodies.
+//! Content that the proxy holds itself, as written: folders of files, buffers for bodies, and the cache.
+
+use std::time::Duration;
 
 use super::table::{Many, Map, Sp, object};
-use super::units::{OutputPath, Size};
+use super::units::{Auto, OutputPath, Size, WordOr};
 
 object! {
     /// Serves [static files](files.md) from a directory. As a shorthand, you can give just the value of `root`.
@@ -36,6 +38,28 @@ object! {
         requests: Sp<bool> = "true";
         /// Reads the response as fast as the service sends it, even if the client is slower.
         responses: Sp<bool> = "true";
+    }
+}
+
+object! {
+    /// [Caches responses](cache.md) in memory, as their `Cache-Control` headers allow. Set it to `true` to use the defaults.
+    Cache = "cache", short_true true, #[non_exhaustive] {
+        /// How long a response stays fresh if its headers do not say. It never overrides the [privacy rules](cache.md#what-is-never-shared).
+        ttl: Sp<Option<Duration>> = "off" in (1, u32::MAX);
+        /// How long an expired response may replace an error, unless it has its own `stale-if-error`. `auto` is one minute, and only while the service cannot be reached. `off` also ignores that directive.
+        stale_if_error: Sp<Option<WordOr<Auto, Duration>>> = "auto";
+        /// How long an expired response is still served while it is refreshed in the background, unless it has its own `stale-while-revalidate`.
+        stale_while_revalidate: Sp<Duration> = "0s";
+        /// Responses with a larger body are passed on without being stored.
+        max_response_size: Sp<Size> = "4MiB";
+    }
+}
+
+object! {
+    /// The memory that all routes with a [`cache`](cache.md) share.
+    CacheSpace = "runtime.cache", #[non_exhaustive] {
+        /// The total size of the cache, including headers, keys and responses that are still arriving.
+        max_size: Sp<Size> = "64MiB";
     }
 }
 

@@ -148,7 +148,10 @@ object! {
         /// Which responses count as failures for circuit breakers and outlier detection.
         failure_when: Sp<Arc<FailureWhen>> = "{}";
     }
-    later LaterPolicy in failure_when {}
+    later LaterPolicy in failure_when {
+        /// Keeps responses in memory, and serves them to other clients for as long as their headers allow.
+        cache: Sp<Option<Arc<super::content::Cache>>> = "off";
+    }
 }
 
 impl Policy {

@@ -68,6 +68,10 @@ object! {
         /// A file that preserves what the proxy has learned across restarts, such as discovered endpoints, open circuit breakers and leader epochs.
         state_file: Option<Sp<OutputPath>> = none as "$BELLWETHER_STATE_FILE";
     }
+    later LaterRuntime in session_keys {
+        /// The memory that all routes with a `cache` share.
+        cache: Sp<super::content::CacheSpace> = "{}";
+    }
 }
 
 object! {

@@ -116,6 +116,17 @@ impl Headers {
         }
     }
 
+    /// A copy to which some lines can be added without a further allocation.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn clone_with_room(&self, lines: usize, bytes: usize) -> Self {
+        let mut copy = Self::with_capacity(self.places.len() + lines, self.text.len() + bytes);
+        copy.text.extend_from_slice(&self.text);
+        copy.places.extend_from_slice(&self.places);
+        copy.flags = self.flags;
+        copy
+    }
+
     /// Number of lines.
     pub fn len(&self) -> usize {
         self.places.len()

@@ -8,6 +8,7 @@
 //!           limits that all proxies share                 (request/fleet.rs)
 //! files     respond from the folder of the route          (files/)
 //! buffer    read the whole request                        (buffer/)
+//! cache     respond from memory, or share a fetch         (cache/)
 //! attempts  send it until there is a response to keep     (forward/)
 //!           only to members that are allowed to serve it  (leader/)
 //!           otherwise run the fallback of the route       (forward/fallback.rs)
@@ -24,6 +25,7 @@
 mod admission;
 mod blocking;
 mod buffer;
+mod cache;
 mod callers;
 mod disk;
 mod edge;

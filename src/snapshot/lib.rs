@@ -7,6 +7,8 @@
 #[doc(hidden)]
 pub mod access_files;
 pub mod blueprint;
+#[doc(hidden)]
+pub mod cache;
 pub mod caller_rules;
 pub mod capture;
 pub mod cell;

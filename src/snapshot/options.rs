@@ -33,6 +33,9 @@ pub struct RouteOptions {
     pub has_page_for_all: bool,
     /// Errors of the proxy that the fallback serves beside those of its causes.
     pub fallback_reasons: Vec<bellwether_core::Reason>,
+    /// Value of `cache`.
+    #[doc(hidden)]
+    pub cache: Option<Box<super::cache::CacheRules>>,
 }
 
 /// `method` and `headers` of `forward_auth`.

@@ -55,6 +55,7 @@ pub struct StateStore {
     transactions: Arc<TransactionStore>,
     mesh: Arc<MeshState>,
     destinations: Arc<crate::overload::DestinationStates>,
+    cache: Arc<bellwether_cache::Store>,
 }
 
 #[derive(Debug, Default)]
@@ -123,6 +124,7 @@ impl StateStore {
             session_secret: OnceLock::new(),
             mesh: Arc::default(),
             destinations: Arc::default(),
+            cache: Arc::default(),
         }
     }
 
@@ -227,7 +229,7 @@ impl StateStore {
         let now = self.now();
         let mut known = self.known.lock();
         let kept = known.routes.entry(Arc::clone(name));
-        kept.or_insert_with(|| KeptRecord::new(Arc::default(), now))
+        kept.or_insert_with(|| KeptRecord::new(Arc::new(RouteState::with_cache(&self.cache)), now))
             .take(now)
     }
 

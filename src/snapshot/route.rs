@@ -293,6 +293,8 @@ pub struct RouteState {
     deadlines: OnceLock<Arc<Budget>>,
     hedge: OnceLock<Box<Hedge>>,
     harm: RecentHarm,
+    /// None for the routes that the proxy makes for its own requests.
+    cache: Option<super::cache::RouteCache>,
     /// Circuit breakers of endpoints that belong to this route alone, by the ID of the endpoint.
     of_endpoints: Mutex<HashMap<u64, WeakEndpointBreakers>>,
     /// Buckets of rate limits, by the name of the limit.
@@ -311,6 +313,19 @@ pub const EXPIRED: budget::BudgetSettings = budget::BudgetSettings {
 };
 
 impl RouteState {
+    pub(super) fn with_cache(store: &Arc<bellwether_cache::Store>) -> Self {
+        Self {
+            cache: Some(super::cache::RouteCache::new(Arc::clone(store))),
+            ..Self::default()
+        }
+    }
+
+    /// The response cache.
+    #[doc(hidden)]
+    pub const fn cache(&self) -> Option<&super::cache::RouteCache> {
+        self.cache.as_ref()
+    }
+
     /// The requests that wait for their responses under the route's `max_in_flight`.
     #[doc(hidden)]
     pub fn bulkhead(&self) -> &bellwether_core::bulkhead::Bulkhead {

@@ -157,6 +157,11 @@ impl<B: CellBlock> Sharded<B> {
         }
     }
 
+    /// Empty cells of another kind, with the same layout.
+    pub(crate) fn sibling<C: CellBlock>(&self) -> Sharded<C> {
+        Sharded::new(&self.layout)
+    }
+
     #[inline]
     pub(crate) fn at(&self, worker: WorkerId) -> Slot<'_, B> {
         let shared = self.blocks.len() - 1;

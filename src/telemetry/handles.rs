@@ -180,6 +180,8 @@ pub struct RouteMetrics {
     pub(crate) cells: Sharded<RouteBlock>,
     pub(crate) quiet_rounds: AtomicU8,
     pub(crate) policies: Sharded<PolicyBlock>,
+    /// Boxed, because few routes have a cache.
+    pub(crate) cache: std::sync::OnceLock<Box<Sharded<crate::names::CacheBlock>>>,
     /// Requests of the last seconds.
     pub recent: TrafficWindow,
     /// Requests that clients gave up.
@@ -196,6 +198,7 @@ impl RouteMetrics {
             cells: Sharded::new(layout),
             quiet_rounds: AtomicU8::new(0),
             policies: Sharded::new(layout),
+            cache: std::sync::OnceLock::new(),
             consistency: AtomicU64::new(0),
             untrusted_proxy: parking_lot::Mutex::default(),
             unanswered: Unanswered::default(),
@@ -844,6 +847,7 @@ pub struct ProcessMetrics {
 pub(crate) struct Seldom {
     pub(crate) config: Option<ConfigInForce>,
     pub(crate) last_reload_successful: bool,
+    pub(crate) cache: Option<crate::cache::CacheUsage>,
     pub(crate) problems: super::problems::ProblemCounts,
     /// Name and expiry time (seconds since 1970) of each certificate in use.
     pub(crate) certificates: Vec<(Arc<str>, u64)>,

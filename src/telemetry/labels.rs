@@ -205,6 +205,58 @@ labels! {
         Process = "process",
     }
 
+    /// How the cache has handled a request.
+    #[doc(hidden)]
+    CacheResult {
+        /// A fresh response came from the cache.
+        Hit = "hit",
+        /// The request has shared the response to another one.
+        Collapsed = "collapsed",
+        /// An expired response came from the cache while it was being refreshed.
+        Stale = "stale",
+        /// A response came from the cache in place of an error.
+        StaleIfError = "stale_if_error",
+        /// The service has confirmed that the cached response is still valid.
+        Revalidated = "revalidated",
+        /// The request was forwarded, because the cache had no suitable response.
+        Miss = "miss",
+        /// The request was forwarded, because the cache does not handle its kind.
+        Bypass = "bypass",
+    }
+
+    /// Reason why the cache has not stored a response.
+    #[doc(hidden)]
+    NotStored {
+        /// The response does not say how long it is fresh, and the route has no `ttl` for it.
+        NoLifetime = "no_lifetime",
+        /// It had expired when it arrived, and cannot be revalidated.
+        Expired = "expired",
+        /// It says `no-store`.
+        NoStore = "no_store",
+        /// It says `private`, or carries the session token of another proxy.
+        Private = "private",
+        /// It sets a cookie.
+        SetCookie = "set_cookie",
+        /// The request had credentials, and the response does not say that it may be shared.
+        Credentials = "credentials",
+        /// No other request could match its `Vary`.
+        Vary = "vary",
+        /// One of its caching headers is malformed.
+        Malformed = "malformed",
+        /// Its status cannot be cached.
+        Status = "status",
+        /// It is an event stream, or has trailers.
+        Stream = "stream",
+        /// It exceeds `max_response_size`.
+        TooLarge = "too_large",
+        /// Responses that are in use occupy the whole cache.
+        NoRoom = "no_room",
+        /// It broke off.
+        Incomplete = "incomplete",
+        /// The route's consistency level would never allow its use, or the request may have written.
+        Consistency = "consistency",
+    }
+
     /// Reason why a route used its fallback.
     FallbackCause {
         /// The circuit breaker was open.

@@ -8,6 +8,7 @@ mod access_formats;
 mod access_line;
 mod access_log;
 mod activity;
+mod cache;
 mod callers;
 mod cells;
 mod cgroup;
@@ -49,6 +50,8 @@ pub use access_log::{
     AccessFilter, AccessFormat, AccessLog, AccessOutput, AccessSettings, AccessWriter, Sink, is_error,
 };
 pub use activity::HandleActivity;
+#[doc(hidden)]
+pub use cache::CacheUsage;
 pub use callers::{CallerConnection, CallerCount};
 pub use cells::{Bounds, WorkerId};
 pub use cgroup::Cgroup;

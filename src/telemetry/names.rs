@@ -186,6 +186,16 @@ register! {
     Callers "Callers in a mesh" {}
     Retries "Retries and deadlines" {}
     Fallbacks "Fallbacks" {}
+    Cache "Response cache" {
+        CACHE_BYTES = Gauge "bellwether_cache_bytes" Bytes []
+            "Memory that the cache is using, including responses that are still arriving or being sent";
+        CACHE_MAX_BYTES = Gauge "bellwether_cache_max_bytes" Bytes []
+            "The configured size of the cache";
+        CACHE_RESPONSES = Gauge "bellwether_cache_responses" Count []
+            "Responses in the cache, including expired ones";
+        CACHE_EVICTIONS = Counter "bellwether_cache_evictions_total" Count []
+            "Responses that were removed from the cache to make room for others";
+    }
     RateLimits "Rate limits" {}
     Fleet "State shared between proxies" {
         FLEET_QUESTIONS = Counter "bellwether_fleet_questions_total" Count ["question": FleetQuestion, "result": FleetResult]
@@ -468,6 +478,14 @@ register! {
         lost: [Cell64; Loss::COUNT],
         operations: by!(OperationLabel, ServedBy),
         reads: by!(ConsistencyLabel, ReadResult),
+    }
+
+    /// Cells of a route with a cache.
+    struct CacheBlock ["route"] {
+        cache_requests = Counter "bellwether_cache_requests_total" Count ["result": CacheResult]
+            in Cache "Requests on routes with a cache, by how the cache handled them";
+        not_stored = Counter "bellwether_cache_not_stored_total" Count ["reason": NotStored]
+            in Cache "Responses to cache misses that were not stored, by reason";
     }
 
     /// Cells of a circuit breaker.

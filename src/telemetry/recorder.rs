@@ -607,6 +607,8 @@ mod tests {
         route.grpc_error(W0, 12);
         process.seldom.lock().problems = [(("down", "later", "backend".to_owned()), 1)].into();
         process.set_voter_up(true);
+        process.set_cache(Some(crate::CacheUsage::default()));
+        route.cache_result(W0, crate::CacheResult::Hit);
         process.transactions.show_store("file");
         process
             .transactions

@@ -29,6 +29,9 @@ impl Scrape {
             }
         }
         route.cells.export(self, &[name]);
+        if let Some(cache) = route.cache.get() {
+            cache.export(self, &[name]);
+        }
         if self.zeros == ShownZeros::All || route.policies.is_used() {
             route.policies.export(self, &[name]);
             self.consistency(route);
@@ -341,6 +344,13 @@ impl Scrape {
                     }
                 }
             }
+        }
+        let cache = process.seldom.lock().cache;
+        if let Some(cache) = cache {
+            self.gauge(names::CACHE_BYTES, &[], cache.bytes as f64);
+            self.gauge(names::CACHE_MAX_BYTES, &[], cache.max_bytes as f64);
+            self.gauge(names::CACHE_RESPONSES, &[], cache.responses as f64);
+            self.counter(names::CACHE_EVICTIONS, &[], cache.evictions);
         }
         let voter_up = *process.voter_up.lock();
         if let Some(is_up) = voter_up {

@@ -51,6 +51,9 @@ pub enum WaitKind {
     Restart,
     /// Proof that a response keeps the promised consistency.
     Confirmation,
+    /// The response to another request, which the cache will share.
+    #[doc(hidden)]
+    Cache,
 }
 
 impl WaitKind {
@@ -62,6 +65,7 @@ impl WaitKind {
             Self::Backoff => "backoff",
             Self::Restart => "restart",
             Self::Confirmation => "confirmation",
+            Self::Cache => "cache",
         }
     }
 }

@@ -27,6 +27,7 @@ mod blame;
 mod breaker;
 mod broken;
 mod bulkheads;
+mod cache;
 mod capture;
 mod claims;
 mod commands;

@@ -204,6 +204,15 @@ impl Seen {
         matches!(self.need, Needed::Unprovable(_))
     }
 
+    /// For such a session, the last time at which it may have written.
+    #[doc(hidden)]
+    pub const fn last_pinned(&self) -> Option<Moment> {
+        match self.need {
+            Needed::Unprovable(pinned_at) => Some(pinned_at),
+            _ => None,
+        }
+    }
+
     /// Level that keeps such reads from replicas that report more lag than the session's last write is old. None where no lag
     /// is known.
     pub fn level_by_lag(&self, leadership: &Leadership, now: Moment) -> Option<ConsistencyLevel> {

@@ -36,7 +36,8 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
         return;
     };
     one_redis(redis, out);
-    if let (Some(at), None) = (tokens.first(), &config.runtime.session_keys)
+    let keys = (config.runtime.session_keys.as_ref()).filter(|keys| keys.is_written());
+    if let (Some(at), None) = (tokens.first(), keys)
         && !out.has_errors_within(config.runtime.span)
     {
         out.push(

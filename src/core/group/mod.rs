@@ -20,6 +20,8 @@
 //! executed is sent again. The proxy promotes no member: it believes a claim, or it does not.
 
 pub mod bytes;
+#[doc(hidden)]
+pub mod cached;
 pub mod consistency;
 mod delay;
 pub mod election;

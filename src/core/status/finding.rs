@@ -131,7 +131,7 @@ impl Finding {
     #[must_use]
     pub fn effect(&self) -> &'static str {
         match self.cause {
-            super::harm::LEVEL_LOWERED => "users may get old data",
+            super::harm::LEVEL_LOWERED | super::harm::CACHE_STALE => "users may get old data",
             super::drill::DRILL => "this is a simulation",
             super::empty_path::EMPTY_PATH => "a path may be open to everyone",
             _ => self.impact.words(),

@@ -10,6 +10,8 @@ use crate::moment::Moment;
 
 /// Cause of reads that get less than their level.
 pub(super) const LEVEL_LOWERED: &str = "level_lowered";
+/// Cause of responses that come from the cache because the service fails.
+pub(super) const CACHE_STALE: &str = "cache_stale";
 
 /// A response that is not what its route is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -23,6 +25,12 @@ pub enum Harm {
     NoFolder,
     /// No file, because a symbolic link leads out of the folder.
     LinkLeadsOut,
+    /// A cached response in place of an error.
+    #[doc(hidden)]
+    StaleResponse,
+    /// A response that was not stored, on a route whose cache has never stored one.
+    #[doc(hidden)]
+    NothingCached,
 }
 
 /// The latest harm of each kind on one route. It takes no memory before the first.
@@ -100,6 +108,18 @@ impl Harm {
             .why(format!("In the folder {detail}."))
             .does("Responds as if the file did not exist.")
             .you("If those files are public, add their folder to `files.allow_links_to`."),
+            Self::StaleResponse => new(CACHE_STALE, Impact::Waiting, "is serving stale responses")
+                .why(format!("The cache cannot refresh them: {detail}."))
+                .does("Responds from the cache for as long as the route and the responses allow.")
+                .you("Check that the service is running, and look at its log."),
+            Self::NothingCached => {
+                // The remedy depends on the reason, so the detail has both.
+                let (why, you) = detail.split_once('\n').unwrap_or((detail, ""));
+                new("cache_unused", Impact::Later, "has a cache that stores nothing")
+                    .why(why)
+                    .does("Forwards every request to the service.")
+                    .you(you)
+            }
         }
     }
 }
@@ -148,7 +168,7 @@ pub fn judge_by_clients(findings: &mut [Finding]) {
         let Some(worst) = hurting.min_by_key(|other| findings[*other].impact) else {
             continue;
         };
-        if findings[worst].cause == LEVEL_LOWERED {
+        if matches!(findings[worst].cause, LEVEL_LOWERED | CACHE_STALE) {
             // No impact says "old data", so the problem is told as a part of that one.
             let (id, why) = (findings[worst].id.clone(), format!(" {}: {}", own.title, own.why));
             findings[worst].why.push_str(&why);

@@ -2,6 +2,7 @@
 
 use http::{HeaderMap, HeaderValue, header};
 
+use crate::cache::CacheRequest;
 use crate::files::body::FileBody;
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::compression::ContentCoding;
@@ -11,6 +12,7 @@ use bellwether_message::request_field::RequestValues;
 use bellwether_message::sticky::StickyEndpoint;
 use bellwether_message::{etag, grpc, list};
 use bellwether_snapshot::edge::EdgeRules;
+use bellwether_telemetry::Label as _;
 
 /// Edge data of one request.
 #[derive(Debug)]
@@ -45,6 +47,7 @@ pub(crate) struct EdgeRequest {
     pub(crate) file: Option<Box<FileBody>>,
     /// True if the response may end at the endpoint long before the client has it.
     pub(crate) is_read_ahead: bool,
+    pub(crate) cache: CacheRequest,
 }
 
 /// Changes to the response.
@@ -86,6 +89,7 @@ impl EdgeRequest {
             values: RequestValues::default(),
             file: None,
             is_read_ahead: false,
+            cache: CacheRequest::default(),
             identity: match rules.is_to_login_service {
                 true => for_proxy()
                     .map(|line| (header::PROXY_AUTHORIZATION, line))
@@ -115,6 +119,27 @@ impl EdgeRequest {
                 ..ResponseEdits::default()
             },
         }
+    }
+
+    /// What is needed to send the request once more, for a response that no client gets.
+    pub(crate) fn for_same_request(&self) -> Self {
+        Self {
+            user: self.user.clone(),
+            identity: self.identity.clone(),
+            proxy_credentials: self.proxy_credentials.clone(),
+            cookies: self.cookies.clone(),
+            values: self.values.clone(),
+            sticky: None,
+            edits: ResponseEdits::default(),
+            file: None,
+            cache: CacheRequest::default(),
+            ..*self
+        }
+    }
+
+    /// Field of the access log that says what the cache has done.
+    pub(crate) fn cache_field(&self) -> Option<(&str, &[u8])> {
+        Some(("cache", self.cache.result?.word().as_bytes()))
     }
 
     /// Field of the access log with the verified name.

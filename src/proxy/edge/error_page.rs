@@ -39,6 +39,7 @@ pub(crate) fn replace(
         // The response to a stalled client has to close the connection.
         Ok(ClientResponse::Local(_)) | Err(Reason::ClientTimeout | Reason::ClientClosed) => return false,
         Ok(ClientResponse::Forwarded(forwarded)) => (forwarded.head.status, &forwarded.head.headers),
+        Ok(ClientResponse::Cached(cached)) => (cached.head.status, &cached.head.headers),
         Err(reason) => {
             let refusal = cx.refusal(*reason, ErrorFormat::Text);
             own = Headers::from(refusal.headers());
@@ -62,7 +63,7 @@ pub(crate) fn replace(
     route.metrics.fell_back(cx.worker.id, FallbackCause::Status);
     match std::mem::replace(outcome, Ok(ClientResponse::Local(response))) {
         Ok(ClientResponse::Forwarded(forwarded)) => forwarded.discard(),
-        Ok(ClientResponse::Local(_)) => {}
+        Ok(ClientResponse::Local(_) | ClientResponse::Cached(_)) => {}
         Err(reason) => cx.end(reason),
     }
     !is_for_all

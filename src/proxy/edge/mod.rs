@@ -85,10 +85,10 @@ pub(crate) fn conclude<'v>(
     let rules = route.edge.as_deref()?;
     let mut edits = std::mem::take(&mut cx.edge.as_mut()?.edits);
     let mut buffer = None;
-    if let Ok(ClientResponse::Forwarded(forwarded)) = outcome {
+    if let Some(head) = outcome.as_mut().ok().and_then(ClientResponse::head_of_service) {
         edits.cookies.extend(sticky::new_cookie(cx));
         if let Some(options) = route.options() {
-            let headers = &mut forwarded.head.headers;
+            let headers = &mut head.headers;
             if options.has_https_redirects && cx.edge.as_ref()?.scheme == Scheme::Https {
                 reverse::redirect_to_https(headers);
             }

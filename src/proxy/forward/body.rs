@@ -17,6 +17,7 @@ use http::HeaderMap;
 use http_body::{Frame, SizeHint};
 
 use crate::buffer::response::BufferedBody;
+use crate::cache::body::{ArrivingBody, BrokenOff};
 use crate::edge::compressed::CompressedBody;
 use crate::edge::grpc_web::GrpcWebBody;
 use crate::files::body::FileBody;
@@ -57,6 +58,8 @@ enum BodyKind {
     /// The inner body has the context.
     Buffered(Box<BufferedBody>),
     File(Box<FileBody>),
+    /// The cache is reading it from an endpoint.
+    Arriving(Box<ArrivingBody>),
 }
 
 /// Everything behind the head of an endpoint's response.
@@ -228,7 +231,7 @@ impl Streaming {
         self.ahead.is_empty() && self.exchange.is_end_stream()
     }
 
-    fn size_hint(&self) -> SizeHint {
+    pub(super) fn size_hint(&self) -> SizeHint {
         let mut hint = self.exchange.size_hint();
         if self.ahead.is_empty() {
             return hint;
@@ -451,6 +454,21 @@ impl Body {
         }
     }
 
+    /// A body that is still arriving in the cache.
+    pub(crate) fn arriving(body: Box<ArrivingBody>, mut cx: Box<RequestCx>) -> Self {
+        match &mut cx.permit {
+            Some(_) if body.left().is_some() => cx.permit = None,
+            Some(permit) => permit.spare_short_response(cx.worker.tools.wheel.recent()),
+            None => {}
+        }
+        cx.phase.set(Phase::Body);
+        cx.time.timer.clear();
+        Self {
+            kind: BodyKind::Arriving(body),
+            cx: Some(cx),
+        }
+    }
+
     /// Reads an endpoint's body ahead of a slow client.
     pub(crate) fn read_ahead_into(&mut self, space: &Arc<BufferSpace>) {
         if let BodyKind::Upstream(_) = self.kind {
@@ -607,6 +625,31 @@ impl Body {
         Poll::Ready(Some(Ok(Frame::data(data))))
     }
 
+    #[inline(never)]
+    fn poll_arriving(&mut self, task: &mut Context<'_>) -> Poll<NextFrame> {
+        let (BodyKind::Arriving(body), Some(request)) = (&mut self.kind, &mut self.cx) else {
+            return Poll::Ready(None);
+        };
+        if let Some((reason, what)) = request.reason_to_cut(task) {
+            return Poll::Ready(Some(self.fail(reason, what)));
+        }
+        request.release_if_replaced();
+        Poll::Ready(match std::task::ready!(body.poll_frame(task)) {
+            Some(Ok(frame)) => {
+                request.record.bytes_out += frame.data_ref().map_or(0, |data| data.len() as u64);
+                if frame.is_trailers() || body.left() == Some(0) {
+                    self.complete();
+                }
+                Some(Ok(frame))
+            }
+            Some(Err(BrokenOff)) => Some(self.fail(Reason::UpstreamClosed, "the response broke off")),
+            None => {
+                self.complete();
+                None
+            }
+        })
+    }
+
     /// Ends the response because a time limit is reached.
     fn time_out(&mut self, limit: TimeLimit) -> Result<Frame<Bytes>, BodyError> {
         if let Some(request) = &self.cx {
@@ -678,6 +721,7 @@ impl http_body::Body for Body {
             BodyKind::GrpcWeb(web) => web.poll_frame(task),
             BodyKind::Buffered(buffered) => buffered.poll_frame(task),
             BodyKind::File(_) => this.poll_file(task),
+            BodyKind::Arriving(_) => this.poll_arriving(task),
         }
     }
 
@@ -696,6 +740,7 @@ impl http_body::Body for Body {
             BodyKind::Upstream(streaming) => streaming.size_hint(),
             BodyKind::Buffered(buffered) => buffered.size_hint(),
             BodyKind::File(file) => SizeHint::with_exact(file.left()),
+            BodyKind::Arriving(body) => body.left().map_or_else(SizeHint::default, SizeHint::with_exact),
             BodyKind::Compressed(_) | BodyKind::GrpcWeb(_) => SizeHint::default(),
         }
     }
@@ -765,7 +810,9 @@ impl Content for Body {
             (BodyKind::GrpcWeb(web), _) => web.inner.poll_overdue(task),
             (BodyKind::Buffered(buffered), _) => buffered.poll_overdue(task),
             // The rest is in a file or a buffer.
-            (BodyKind::File(_) | BodyKind::Done, Some(request)) if !request.record.is_complete => {
+            (BodyKind::File(_) | BodyKind::Arriving(_) | BodyKind::Done, Some(request))
+                if !request.record.is_complete =>
+            {
                 request.replay.discard(task);
                 let Some(most) = request.route().and_then(|route| route.max_duration) else {
                     return Poll::Pending;
@@ -796,6 +843,7 @@ impl Content for Body {
             BodyKind::GrpcWeb(web) => web.inner.unread(),
             BodyKind::Buffered(buffered) => buffered.inner.unread(),
             BodyKind::File(_)
+            | BodyKind::Arriving(_)
             | BodyKind::Done
             | BodyKind::Local(_)
             | BodyKind::Upstream(_)
@@ -837,7 +885,8 @@ impl Drop for Body {
             | BodyKind::Compressed(_)
             | BodyKind::GrpcWeb(_)
             | BodyKind::Buffered(_)
-            | BodyKind::File(_) => {}
+            | BodyKind::File(_)
+            | BodyKind::Arriving(_) => {}
         }
     }
 }

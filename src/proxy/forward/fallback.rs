@@ -74,7 +74,13 @@ pub(crate) async fn fall_back(
 
 /// Resets the context for the fallback, after reporting the result of the first cluster.
 fn start_over(cx: &mut RequestCx, reason: Reason, began: Moment) {
-    cx.record.reason = Some(reason);
+    leave_cluster(cx, Some(reason));
+    cx.upstream = UpstreamState::new(began, true);
+}
+
+/// Reports the result of a cluster whose failure the client does not get. There is no reason if an endpoint has responded.
+pub(crate) fn leave_cluster(cx: &mut RequestCx, reason: Option<Reason>) {
+    cx.record.reason = reason;
     cx.report_to_breaker(cx.worker.tools.wheel.recent());
     if let Some(routed_to) = cx.upstream.routed_to.take() {
         cx.count_routed(routed_to);
@@ -86,7 +92,6 @@ fn start_over(cx: &mut RequestCx, reason: Reason, began: Moment) {
         outcome: cx.refusal.outcome,
         ..RefusalDetails::default()
     };
-    cx.upstream = UpstreamState::new(began, true);
     cx.time.timer.clear();
 }
 

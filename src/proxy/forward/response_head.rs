@@ -9,6 +9,7 @@ use bellwether_core::group::fence::WriteOutcome;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
+use crate::cache::respond::CachedResponse;
 use crate::forward::attempt::UpstreamResponse;
 use crate::forward::body::{Body, Streaming};
 use crate::forward::{reporter, upgrade};
@@ -39,6 +40,18 @@ pub(crate) enum ClientResponse {
     Local(Response<Bytes>),
     /// Made by an endpoint.
     Forwarded(Forwarded),
+    /// Made by an endpoint, and kept by the cache.
+    Cached(CachedResponse),
+}
+
+impl ClientResponse {
+    /// The head of a response that an endpoint has made.
+    pub(crate) const fn head_of_service(&mut self) -> Option<&mut ResponseParts> {
+        match self {
+            Self::Local(_) => None,
+            Self::Forwarded(Forwarded { head, .. }) | Self::Cached(CachedResponse { head, .. }) => Some(head),
+        }
+    }
 }
 
 /// The response of an endpoint in the form that the client gets.
@@ -110,9 +123,8 @@ impl<'a> ResponseWriter<'a> {
         if head.status.as_u16() >= 400 || rest.attempt.reported().is_some() {
             advise_on_retry(cx, self.cluster, &mut head, has_retried);
         }
-        extras::advertise_http3(cx, &mut head.headers);
-        if !self.route.response_headers.is_empty() || self.debug {
-            self.edit(cx, &mut head.headers);
+        if !cx.is_cache_fetch() {
+            self.edit_for_client(cx, &mut head.headers);
         }
         Forwarded {
             head,
@@ -122,6 +134,15 @@ impl<'a> ResponseWriter<'a> {
                 None => self.route.idle_timeout,
             },
             switched: switched.cloned(),
+        }
+    }
+
+    /// Makes the changes that depend on the client, which the cache therefore does not store.
+    #[inline]
+    pub(crate) fn edit_for_client(&self, cx: &RequestCx, headers: &mut Headers) {
+        extras::advertise_http3(cx, headers);
+        if !self.route.response_headers.is_empty() || self.debug {
+            self.edit(cx, headers);
         }
     }
 
@@ -226,6 +247,11 @@ fn write_debug_fields(cx: &RequestCx, cluster: &Cluster, values: &TemplateValues
 }
 
 impl Forwarded {
+    /// The length of the body, if it is known.
+    pub(crate) fn length(&self) -> Option<u64> {
+        self.rest.size_hint().exact()
+    }
+
     /// Drops the response unread. Its connection is reused if the response is complete.
     pub(crate) fn discard(self) {
         let Streaming {

@@ -2,6 +2,7 @@
 
 use bellwether_core::Reason;
 
+use crate::cache;
 use crate::forward::attempts;
 use crate::forward::response_head::ClientResponse;
 use crate::request::Request;
@@ -34,17 +35,25 @@ pub(crate) async fn forward(
             request_headers.remove_other_spellings(headers);
             cx.replay.withhold_trailers(request_headers.replaced());
             set_share(cx, Some(choice));
-            let forwarded = attempts::attempts(request, cx, &Target::Cluster(*id), headers).await;
+            let target = Target::Cluster(*id);
+            let response = match request.route.cache() {
+                Some(rules) => cache::forward(request, cx, rules, &target, headers).await,
+                None => attempts::attempts(request, cx, &target, headers)
+                    .await
+                    .map(ClientResponse::Forwarded),
+            };
             // A fallback gets only the edits of the route.
             set_share(cx, None);
-            let mut forwarded = forwarded?;
-            response_headers.remove_other_spellings(&mut forwarded.head.headers);
-            response_headers.apply_with(
-                &mut forwarded.head.headers,
-                &request.template_values(cx),
-                cx.request_values(),
-            );
-            Ok(ClientResponse::Forwarded(forwarded))
+            let mut response = response?;
+            if let Some(head) = response.head_of_service() {
+                response_headers.remove_other_spellings(&mut head.headers);
+                response_headers.apply_with(
+                    &mut head.headers,
+                    &request.template_values(cx),
+                    cx.request_values(),
+                );
+            }
+            Ok(response)
         }
     }
 }

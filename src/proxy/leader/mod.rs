@@ -3,6 +3,7 @@
 //! Its [`Placement`] decides where attempts go, and waits before them. Here a request is told to be a read or a write, its
 //! session travels in headers, and responses are recognised as refusals or checked for their effect.
 
+pub(crate) mod cached;
 pub(crate) mod headers;
 pub(crate) mod lease;
 pub(crate) mod refusal;

@@ -17,6 +17,7 @@ use crate::leader::{GroupRequest, needed};
 use crate::request::cx::RequestCx;
 use bellwether_cluster::Cluster;
 use bellwether_cluster::group::question;
+use bellwether_headers::Headers;
 use bellwether_message::operation::PEEK;
 use bellwether_message::reply::OUTCOME;
 use bellwether_message::session::may_be_shared;
@@ -65,12 +66,22 @@ impl GroupRequest {
             Some(leader) => self.check_write(cx, cluster, leader, response).await,
             None => self.check_read(cx, cluster, index, response).await,
         };
+        if checked == ResponseCheck::Pass && self.session.is_some() && cx.is_cache_fetch() {
+            Box::pin(self.note_named_position(cx, cluster, index, response)).await;
+        }
         match (checked, &mut self.session) {
             (ResponseCheck::Pass, Some(session))
                 if leader.is_none()
                     && session.is_cookie()
                     && session.seen.has_news()
                     && may_be_shared(&response.head.headers) => {}
+            (ResponseCheck::Pass, Some(session)) if cx.is_cache_fetch() => {
+                let mut given = Headers::new();
+                session.give(cx, cluster, &mut given).await;
+                if let Some(mut notes) = cx.read_notes() {
+                    notes.given = given;
+                }
+            }
             (ResponseCheck::Pass, Some(session)) => {
                 session.give(cx, cluster, &mut response.head.headers).await;
             }
@@ -189,6 +200,9 @@ impl GroupRequest {
             }
             return ResponseCheck::Pass;
         };
+        if let Some(mut notes) = cx.read_notes() {
+            notes.after = Some(at.clone());
+        }
         if session.seen.see(leadership, Operation::Read, leader, at) == Past::Lost {
             self.mark_reset(cx, cluster);
             if self.is_strict() {
@@ -199,7 +213,11 @@ impl GroupRequest {
     }
 
     /// Reads the position that a response names.
-    async fn named_position(&self, cx: &RequestCx, response: &mut UpstreamResponse) -> Option<Position> {
+    pub(super) async fn named_position(
+        &self,
+        cx: &RequestCx,
+        response: &mut UpstreamResponse,
+    ) -> Option<Position> {
         let place = self.position_in.as_ref()?;
         let body = match place.is_in_content() {
             true => Box::pin(response.rest.gather(cx, PEEK)).await,

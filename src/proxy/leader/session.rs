@@ -110,6 +110,11 @@ impl RequestSession {
         self.terms.store == Store::Client(Carrier::Cookie)
     }
 
+    /// The time for which reads go to the leader after a write of unknown position.
+    pub(crate) fn pin(&self) -> Duration {
+        self.terms.pin
+    }
+
     /// True if another proxy may not know what the session has seen.
     pub(crate) const fn is_unstored(&self) -> bool {
         self.is_unstored

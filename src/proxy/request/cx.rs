@@ -44,7 +44,7 @@ use bellwether_net::wheel::Timer;
 use bellwether_snapshot::options::RouteOptions;
 use bellwether_snapshot::rate::RateLimitStatus;
 use bellwether_snapshot::{ClusterId, Route};
-use bellwether_wire::Inbound;
+use bellwether_wire::{Early, Inbound};
 
 /// One request.
 #[derive(Debug)]
@@ -290,6 +290,8 @@ pub(crate) struct RequestRecord {
     pub(crate) is_error: bool,
     /// The head was refused, so method and path are unknown.
     pub(crate) is_unparsed: bool,
+    /// The context belongs to work of the cache and not to a client's request, so it is neither logged nor counted.
+    pub(crate) is_background: bool,
     /// The client gave up while the service hung.
     pub(crate) met_hang: bool,
     /// The client gave up, after a time in which it could expect a response.
@@ -380,6 +382,47 @@ impl RequestCx {
             view: Rc::clone(view),
             peer: Rc::clone(peer),
         }
+    }
+
+    /// A context for work that the cache does because of this request, but that may outlast it.
+    pub(crate) fn for_background(&self) -> Self {
+        let inbound = Inbound {
+            request: Box::default(),
+            early: Early::None,
+        };
+        let mut cx = Self::new(&self.worker, &self.view, &self.peer, &inbound);
+        cx.record.is_background = true;
+        cx.record.host.clone_from(&self.record.host);
+        cx.client_ip = self.client_ip;
+        cx.scheme = self.scheme;
+        cx.request_id.clone_from(&self.request_id);
+        cx.method.clone_from(&self.method);
+        cx.uri.clone_from(&self.uri);
+        cx.normal_path.clone_from(&self.normal_path);
+        cx.version = self.version;
+        cx.route = self.route;
+        cx.priority = self.priority;
+        cx
+    }
+
+    /// Moves all that the rest of the response holds at its cluster into a context of its own. This one keeps what is logged.
+    pub(crate) fn hand_over_upstream(&mut self) -> Box<Self> {
+        let mut cx = Box::new(self.for_background());
+        let logged = UpstreamState {
+            cluster: self.upstream.cluster,
+            later_cluster: self.upstream.later_cluster.clone(),
+            endpoint: self.upstream.endpoint,
+            routed_to: self.upstream.routed_to,
+            ..UpstreamState::new(self.upstream.began, self.upstream.is_fallback)
+        };
+        cx.upstream = std::mem::replace(&mut self.upstream, logged);
+        cx.tie = self.tie.take();
+        cx.started = self.started;
+        cx.attempts = self.attempts;
+        cx.record.status = self.record.status;
+        cx.record.ttfb = self.record.ttfb;
+        cx.record.upstream = self.record.upstream;
+        cx
     }
 
     /// Route of this request.

@@ -119,6 +119,25 @@ impl Entered {
         }
     }
 
+    /// True unless the request is an upgrade, matches no written route, or is covered by further routes.
+    pub(crate) const fn is_ordinary(&self) -> bool {
+        self.upgrade.is_none() && !self.is_passed && self.other_spelling.is_none()
+    }
+
+    /// A copy of a request that [is ordinary](Self::is_ordinary).
+    pub(crate) fn copy_of_ordinary(&self) -> Self {
+        debug_assert!(self.is_ordinary(), "the copy would lose its restrictions");
+        Self {
+            host: self.host.clone(),
+            path: self.path.clone(),
+            uri: self.uri.clone(),
+            written: self.written.clone(),
+            upgrade: None,
+            other_spelling: None,
+            ..*self
+        }
+    }
+
     pub(crate) fn host(&self) -> &str {
         &self.host
     }

@@ -30,6 +30,9 @@ impl RequestCx {
     /// Ends the request for this reason.
     pub(crate) fn end(&mut self, reason: Reason) {
         self.record.reason = Some(reason);
+        if self.record.is_background {
+            return;
+        }
         self.metrics().request_rejected(self.worker.id, reason);
         if self.record.ttfb.is_none()
             && matches!(
@@ -173,11 +176,15 @@ impl RequestCx {
                 })
             })
             .collect();
+        // A custom field of this name may be older than the cache, and keeps its meaning.
+        let cache = (self.edge.as_ref().and_then(|edge| edge.cache_field()))
+            .filter(|(own, _)| wanted.iter().all(|(name, _)| **name != **own));
         let fields: Vec<(&str, &[u8])> = wanted
             .iter()
             .zip(&rendered)
             .map(|((name, _), value)| (&**name, &**value))
             .chain(self.edge.as_ref().and_then(|edge| edge.user_field()))
+            .chain(cache)
             .collect();
         let limit = self
             .upstream
@@ -234,6 +241,9 @@ impl RequestCx {
 
 impl Drop for RequestCx {
     fn drop(&mut self) {
+        if self.record.is_background {
+            return self.report_to_breaker(self.worker.tools.wheel.now());
+        }
         if !self.record.is_complete && self.record.reason.is_none() {
             self.abandon();
         }
@@ -250,6 +260,9 @@ impl Drop for RequestCx {
         let metrics = self.metrics();
         if self.route.is_none() {
             metrics.request_started(self.worker.id);
+        }
+        if let Some(result) = self.edge.as_ref().and_then(|edge| edge.cache.result) {
+            metrics.cache_result(self.worker.id, result);
         }
         if let Some(status @ 1..) = self.record.grpc_status {
             metrics.grpc_error(self.worker.id, status);

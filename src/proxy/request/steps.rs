@@ -19,7 +19,7 @@ use crate::forward::body::Body;
 use crate::forward::response_head::ClientResponse;
 use crate::forward::{attempts, fallback, shares};
 use crate::worker::Worker;
-use crate::{buffer, files, replication, transaction};
+use crate::{buffer, cache, files, replication, transaction};
 use bellwether_headers::Headers;
 use bellwether_message::hygiene::{self, BadAuthority};
 use bellwether_message::reply;
@@ -53,6 +53,7 @@ pub(crate) fn serve(
                 forwarded.into_reply(cx)
             }
             Ok(ClientResponse::Local(response)) => local(cx, response),
+            Ok(ClientResponse::Cached(cached)) => cached.into_reply(cx),
             Err(reason) => refused(cx, reason, &request.headers),
         };
         if let Some(mut edits) = edits {
@@ -190,10 +191,18 @@ async fn act(
     headers: &mut Headers,
 ) -> Result<ClientResponse, Reason> {
     let route = request.route;
-    admit::admit(request, cx, headers)?;
+    let shed = match admit::admit(request, cx, headers) {
+        Ok(()) => None,
+        // The cache can still answer a request for which there is no room, but not one that exceeds a rate limit.
+        Err(reason) if reason != Reason::RateLimited && route.cache().is_some() => Some(reason),
+        Err(reason) => return Err(reason),
+    };
     if let Some(shared) = &route.shared_limits {
         let step = admit::remaining_limits(request, cx);
         Box::pin(fleet::ask_limits(request, cx, shared, step, headers)).await?;
+    }
+    if let Some(reason) = shed {
+        return Box::pin(answer_shed(request, cx, headers, reason)).await;
     }
     if let Some(fault) = &route.fault {
         admit::inject(cx, fault, headers).await?;
@@ -217,6 +226,9 @@ async fn act(
             return Box::pin(shares::forward(request, cx, all, headers)).await;
         }
         Action::Forward(target) => {
+            if let Some(rules) = route.cache() {
+                return cache::forward(request, cx, rules, target, headers).await;
+            }
             return attempts::attempts(request, cx, target, headers)
                 .await
                 .map(ClientResponse::Forwarded);
@@ -240,6 +252,25 @@ async fn act(
         }
     };
     Ok(ClientResponse::Local(local))
+}
+
+/// Lets the cache answer a request that has been shed for `reason`.
+async fn answer_shed(
+    request: &Request<'_>,
+    cx: &mut RequestCx,
+    headers: &mut Headers,
+    reason: Reason,
+) -> Result<ClientResponse, Reason> {
+    let route = request.route;
+    let (Some(edge), Some(rules), Action::Forward(target)) = (&mut cx.edge, route.cache(), &route.action)
+    else {
+        return Err(reason);
+    };
+    edge.cache.shed = Some(reason);
+    match target {
+        Target::Shares(all) => shares::forward(request, cx, all, headers).await,
+        _ => cache::forward(request, cx, rules, target, headers).await,
+    }
 }
 
 /// Response to `OPTIONS` and `TRACE` that may not be forwarded (`Max-Forwards: 0`).

@@ -16,7 +16,7 @@ pub(super) const ROUTE: Blocks = &[
         "route",
         "timeout idle_timeout max_duration retry circuit_breaker allow cors compression request_headers response_headers \
          grpc_web max_body_size rate_limit hedge fallback fault operation consistency ack priority max_in_flight \
-         failure_when on_leader_change buffer rules",
+         failure_when on_leader_change buffer cache rules",
     ),
     ("route.rules", "match allow"),
     (
@@ -30,6 +30,10 @@ pub(super) const ROUTE: Blocks = &[
     ("route.rules.match.grpc", "service method"),
     ("route.rules.allow", "peers"),
     ("route.buffer", "requests responses"),
+    (
+        "route.cache",
+        "ttl stale_if_error stale_while_revalidate max_response_size",
+    ),
     (
         "route.retry",
         "num_retries retry_on methods idempotency_key_header per_try_timeout backoff retry_after_max",

@@ -102,6 +102,21 @@ impl Placement {
         }
     }
 
+    /// Asks the leader for the barrier even if no replica could reach it in time, because a cached response may have it.
+    #[doc(hidden)]
+    pub async fn barrier_for_cache(&self) -> Barrier {
+        let view = || Arc::clone(&self.leadership.group.snapshot().view);
+        let Some(leader) = view().leader_at(self.wheel.now()) else {
+            return Barrier::NoLeader;
+        };
+        match self.ask_position(&leader).await {
+            Some((lineage, position)) if view().is_led_by(&leader, self.wheel.now()) => {
+                Barrier::Position(lineage, position)
+            }
+            _ => Barrier::Leader,
+        }
+    }
+
     /// Lets the read go on without a leader, labelled.
     pub fn do_without_leader(&mut self) {
         self.routing.policy.choice = CapPreference::Ap;

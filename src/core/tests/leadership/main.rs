@@ -24,6 +24,7 @@
 #![cfg(not(loom))]
 
 mod books;
+mod cache;
 mod judge;
 mod line;
 mod nemesis;
@@ -53,7 +54,10 @@ const TAIL: usize = 80;
 
 fn run(seed: u64, without: Option<Rule>, trace: bool) -> Sim {
     let mut rng = Prng::new(seed);
-    let settings = Settings::draw(&mut rng, without);
+    let mut settings = Settings::draw(&mut rng, without);
+    if seed % 5 == 4 {
+        settings.cache = Some(settings.think * 20);
+    }
     nemesis::play(settings, rng.split(), trace)
 }
 
@@ -142,6 +146,7 @@ fn the_worlds_are_eventful() {
     );
     assert!(sum.unknown > 100 && sum.excluded > 100, "{sum:?}");
     assert!(sum.checked > 1000 && sum.again > 10 && sum.lost > 10, "{sum:?}");
+    assert!(sum.cached > 1000 && sum.cached_in_session > 100, "{sum:?}");
 }
 
 /// The run of `BELLWETHER_SEED`, with everything that happened.
@@ -227,6 +232,16 @@ mod controls {
     #[test]
     fn positions_that_were_confirmed_before_the_read_came() {
         is_noticed(Rule::ConfirmedSince, &["strong reads are linearizable"]);
+    }
+
+    #[test]
+    fn cached_responses_that_are_served_whatever_the_level() {
+        is_noticed(Rule::CachedLevels, &["sessions see their own past"]);
+    }
+
+    #[test]
+    fn cached_responses_that_are_dated_by_their_arrival() {
+        is_noticed(Rule::CachedAsRequested, &["sessions see their own past"]);
     }
 
     #[test]

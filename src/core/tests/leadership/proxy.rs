@@ -18,6 +18,7 @@ use bellwether_core::group::{
 };
 
 use crate::books::Books;
+use crate::cache::Cached;
 use crate::line::{Id, Line};
 use crate::request::{Request, Stage};
 use crate::settings::{Kind as Upstreams, Rule, Settings};
@@ -35,6 +36,8 @@ pub struct Proxy {
     pub view: LeaderKnowledge,
     pub line: Line,
     pub requests: BTreeMap<Id, Request>,
+    /// Responses by their keys.
+    pub cache: BTreeMap<String, Cached>,
     pub disk: Durable,
     /// Time at which the disk has completed all writes.
     disk_free: Time,
@@ -82,6 +85,7 @@ impl Proxy {
             state,
             line: Line::default(),
             requests: BTreeMap::new(),
+            cache: BTreeMap::new(),
             disk: disk.unwrap_or_default(),
             disk_free: 0,
             turns: vec![OVERDUE; settings.nodes + 1],

@@ -7,6 +7,7 @@
 use bellwether_checkers::Outcome;
 use bellwether_checkers::model::{MS, Request as Asked, Response, Time};
 use bellwether_core::Moment;
+use bellwether_core::group::cached::Provenance;
 use bellwether_core::group::fence::{AckDecision, judge_ack};
 use bellwether_core::group::hold::{HoldDecision, HoldRefusal};
 use bellwether_core::group::lineage::Coverage;
@@ -16,6 +17,7 @@ use bellwether_core::group::{
     MemberStatus, Need, Operation, Position, ReadPolicy, RouteTo, RoutingInput, Set,
 };
 
+use crate::cache::Cached;
 use crate::line::Id;
 use crate::settings::{Rule, Settings};
 use crate::sim::{Ending, Input, Label, Parcel, Sim, What, nanos};
@@ -65,6 +67,8 @@ pub struct Request {
     pub confirms: Option<Leader>,
     target: Member,
     sent_at: Moment,
+    /// What was known about its member when a read was sent, in a world with a cache.
+    provenance: Option<Provenance>,
     /// Released from the queue as the first one, for which the others wait.
     pass: bool,
     has_waited: bool,
@@ -219,6 +223,7 @@ impl Sim {
             confirms: None,
             target: Member(0),
             sent_at: now,
+            provenance: None,
             pass: false,
             has_waited: false,
             is_reset: false,
@@ -234,6 +239,12 @@ impl Sim {
                 .is_none_or(|highest| highest < epoch)
         {
             self.tell(p, GroupEvent::TokenEpoch(epoch));
+        }
+        let needed = self.proxies[p].requests[&id].needed(&self.settings, &self.proxies[p].view);
+        if write.is_none()
+            && let Some((outcome, seen)) = self.cached(p, id, policy.level, need(&needed))
+        {
+            return self.finish(p, id, outcome, Some(seen));
         }
         self.begin(p, id);
     }
@@ -431,6 +442,14 @@ impl Sim {
             here.books.act(leader.epoch);
         }
         (request.stage, request.sent_at) = (Stage::Sent, now);
+        if settings.cache.is_some() {
+            request.provenance = Some(Provenance::new(
+                &here.view,
+                request.target,
+                now,
+                settings.interval,
+            ));
+        }
         let (step, node, late) = (
             request.step,
             request.target.index(),
@@ -596,6 +615,26 @@ impl Sim {
         let op = &mut self.ops[id as usize];
         op.by_leader = leader == Some(request.target);
         op.at = Some(request.target.index());
+        if let Some(mut provenance) = request.provenance.clone() {
+            let at = (entry.lineage, Position::U64(position));
+            if routing.policy.verifiable {
+                provenance.set_exact(at);
+            } else {
+                provenance.at_most = Some(at);
+                if self.settings.lacks(Rule::CachedAsRequested) {
+                    provenance.at_least = here
+                        .view
+                        .member(request.target)
+                        .and_then(|known| known.position.clone());
+                }
+            }
+            let cached = Cached {
+                value,
+                provenance,
+                by_leader: op.by_leader,
+            };
+            self.proxies[p].cache.insert(op.operation.key.clone(), cached);
+        }
         self.finish(p, id, Outcome::Saw(value), Some(entry));
     }
 

@@ -50,6 +50,10 @@ pub enum Rule {
     AskedFirst,
     /// The age of a decision shortens the validity of its claim, and of nothing else in the report.
     OnlyClaimsAge,
+    /// A cached response has to keep the level of the read.
+    CachedLevels,
+    /// A cached response includes only what its member was known to have before the request was sent.
+    CachedAsRequested,
 }
 
 /// Longest time that a member that a registry has just named may take to tell its role.
@@ -78,6 +82,8 @@ pub struct Settings {
     pub calm: Duration,
     /// Between two requests of a session, at most.
     pub think: Duration,
+    /// How long the proxies cache responses, if they do.
+    pub cache: Option<Duration>,
     pub without: Option<Rule>,
 }
 
@@ -169,6 +175,7 @@ impl Settings {
             recovery,
             calm,
             think: if quorum { millis(500) } else { millis(2500) },
+            cache: None,
             without,
         }
     }

@@ -153,6 +153,8 @@ pub struct Tally {
     pub restarts: u32,
     pub lost: u32,
     pub accepted: u32,
+    pub cached: u32,
+    pub cached_in_session: u32,
 }
 
 impl Tally {
@@ -170,6 +172,8 @@ impl Tally {
         self.restarts += other.restarts;
         self.lost += other.lost;
         self.accepted += other.accepted;
+        self.cached += other.cached;
+        self.cached_in_session += other.cached_in_session;
     }
 }
 

@@ -79,6 +79,7 @@ impl<'a> Forwarding<'a> {
         };
         group_request.stamp(&mut self.head)?;
         group_request.begin_attempt(&cx.worker.tools.wheel);
+        group_request.note_attempt_for_cache(cx);
         let placement = &group_request.placement;
         let is_write = group_request.may_write();
         let is_leased = is_write && (placement.leadership().aborts || self.request.entered.upgrade.is_some());
@@ -117,6 +118,7 @@ impl<'a> Forwarding<'a> {
         }
         let index = index as usize;
         group_request.learn_from(cx, self.cluster, index, response);
+        group_request.note_provenance(cx, self.cluster, index);
         let placement = &group_request.placement;
         let exchange = &response.rest.exchange;
         let is_tunnel = upgrade::is_accepted(cx, &response.head);

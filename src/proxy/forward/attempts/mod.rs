@@ -672,6 +672,9 @@ impl<'a> Forwarding<'a> {
             let sent = self.head.upstream();
             super::reverse::apply(self.request, cx, rewrite, &sent, &mut response.head.headers);
         }
+        if !cx.method.is_safe() {
+            crate::cache::invalidate::after_write(self.request, &response.head);
+        }
         let has_retried = self.retries.retried_for().is_some();
         self.writer.forward(cx, response, has_retried)
     }
@@ -684,7 +687,8 @@ impl<'a> Forwarding<'a> {
 }
 
 /// Chooses the cluster of a route: its only one, or one of several by hash or at random.
-fn choose_cluster(
+#[inline]
+pub(crate) fn choose_cluster(
     request: &Request<'_>,
     cx: &RequestCx,
     target: &Target,

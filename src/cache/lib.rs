@@ -1,0 +1,44 @@
+//! The response cache: a shared cache according to RFC 9111, in memory. This crate is internal, and may change in any version.
+//!
+//! ```text
+//! rules, as pure functions   request      what a request asks of a cache, and whether it has credentials
+//!                            response     whether a response may be stored
+//!                            freshness    its age, and when it may be used
+//!                            vary         which requests it suits
+//!                            conditions   which part of it a request gets
+//! state, for all workers     store        entries by key, running fetches, eviction
+//!                            content      a body, which can be read while it arrives
+//!                            memory       the count of all bytes
+//! ```
+//!
+//! Nothing here reads a clock or uses a socket. The `cache` module of the proxy sends the requests.
+
+mod conditions;
+mod content;
+mod date;
+mod directives;
+mod entry;
+mod freshness;
+mod key;
+mod memory;
+mod request;
+mod response;
+mod status;
+mod store;
+#[cfg(test)]
+mod tests;
+mod vary;
+
+#[doc(hidden)]
+pub use self::{
+    conditions::{Selection, remove_conditions, select},
+    content::{Content, ContentReader, ContentWriter, Piece},
+    entry::Entry,
+    freshness::{Failure, Freshness, Settings, StaleIfError},
+    key::{Key, KeyParts, UrlPrefix},
+    request::{Audience, RequestKind, Wishes, names_credentials},
+    response::{Exchange, Terms, judge, merge_not_modified},
+    status::{CacheStatus, Forwarded},
+    store::{Flight, Intent, Leading, Progress, Store, Ticket, Turn},
+    vary::Selecting,
+};

@@ -1,0 +1,76 @@
+//! Eviction by the CLOCK algorithm, which costs a hit no more than setting a counter.
+//!
+//! A hand moves through the keys of each shard. It counts down the uses of the nodes that it passes, and removes those that have
+//! none left. A crawler's pages, which nobody asks for twice, therefore go before the popular ones.
+
+use std::ops::Bound;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use bellwether_telemetry::NotStored;
+
+use super::fetch::Lane;
+use super::{Node, SHARDS, Shard, Store};
+use crate::memory::Charge;
+
+/// If this many nodes in a row are popular, the next one goes all the same, so that no request searches for long.
+const PATIENCE: usize = 1024;
+
+impl Store {
+    /// Charges for an allocation, and evicts as much as that takes.
+    pub(crate) fn charge(&self, bytes: u64, limit: u64) -> Result<Charge, NotStored> {
+        if bytes > limit {
+            return Err(NotStored::NoRoom);
+        }
+        // A body that a client is still reading is not freed by its eviction. Without this bound, one request could then empty
+        // the whole cache in vain.
+        let mut allowance = bytes.saturating_mul(4).saturating_add(limit / 16);
+        loop {
+            if let Some(charge) = self.memory.try_charge(bytes, limit) {
+                return Ok(charge);
+            }
+            if allowance == 0 {
+                return Err(NotStored::NoRoom);
+            }
+            allowance = allowance.saturating_sub(self.evict().ok_or(NotStored::NoRoom)?);
+        }
+    }
+
+    /// Evicts until the cache fits a smaller limit, as far as its memory is not in use.
+    pub fn shrink_to(&self, limit: u64) {
+        while self.memory.used() > limit && self.evict().is_some() {}
+    }
+
+    /// Removes one node, and returns about how many bytes it had. None if all nodes that it has seen are in use.
+    fn evict(&self) -> Option<u64> {
+        let node = (0..2 * PATIENCE).find_map(|step| {
+            let shard = self.next_shard.fetch_add(1, Ordering::Relaxed) % SHARDS;
+            self.shards[shard].lock().advance(step >= PATIENCE)
+        })?;
+        let Some(entry) = &node.entry else {
+            return Some(node.charge.bytes());
+        };
+        self.evictions.fetch_add(1, Ordering::Relaxed);
+        Some(node.charge.bytes() + entry.content.length().unwrap_or(0))
+    }
+}
+
+impl Shard {
+    /// Moves the hand to the next node, and removes that if it is due.
+    fn advance(&mut self, is_urgent: bool) -> Option<Node> {
+        let after = (Bound::Excluded(&*self.hand), Bound::Unbounded);
+        let next = self.nodes.range::<[u8], _>(after).next();
+        let (key, _) = next.or_else(|| self.nodes.first_key_value())?;
+        let mut hand = std::mem::take(&mut self.hand);
+        hand.clear();
+        hand.extend_from_slice(key);
+        let node = self.nodes.get_mut(&*hand)?;
+        let is_fetching = node.lanes.iter().any(|lane| matches!(lane, Lane::Fetching(_)));
+        let is_in_use = is_fetching || Arc::strong_count(&node.generation) > 1;
+        let is_due = (node.uses == 0 || is_urgent) && !is_in_use;
+        node.uses = node.uses.saturating_sub(1);
+        let removed = if is_due { self.remove(&hand) } else { None };
+        self.hand = hand;
+        removed
+    }
+}
