@@ -1,6 +1,6 @@
 //! Eviction by the CLOCK algorithm, which costs a hit no more than setting a counter.
 //!
-//! A hand moves through the keys of each shard. It counts down the uses of the nodes that it passes, and removes those that have
+//! A hand moves through the keys, shard by shard. It counts down the uses of the nodes that it passes, and removes those that have
 //! none left. A crawler's pages, which nobody asks for twice, therefore go before the popular ones.
 
 use std::ops::Bound;
@@ -44,8 +44,14 @@ impl Store {
     /// Removes one node, and returns about how many bytes it had. None if all nodes that it has seen are in use.
     fn evict(&self) -> Option<u64> {
         let node = (0..2 * PATIENCE).find_map(|step| {
-            let shard = self.next_shard.fetch_add(1, Ordering::Relaxed) % SHARDS;
-            self.shards[shard].lock().advance(step >= PATIENCE)
+            let index = self.swept_shard.load(Ordering::Relaxed);
+            let mut shard = self.shards[index].lock();
+            let removed = shard.advance(step >= PATIENCE);
+            // If the shards took turns, the nodes of a small one would age faster than the many variants of one URL.
+            if shard.hand.is_empty() {
+                self.swept_shard.store((index + 1) % SHARDS, Ordering::Relaxed);
+            }
+            removed
         })?;
         let Some(entry) = &node.entry else {
             return Some(node.charge.bytes());
@@ -56,12 +62,11 @@ impl Store {
 }
 
 impl Shard {
-    /// Moves the hand to the next node, and removes that if it is due.
+    /// Moves the hand to the next node, and removes that if it is due. After the last node, the hand is empty.
     fn advance(&mut self, is_urgent: bool) -> Option<Node> {
-        let after = (Bound::Excluded(&*self.hand), Bound::Unbounded);
-        let next = self.nodes.range::<[u8], _>(after).next();
-        let (key, _) = next.or_else(|| self.nodes.first_key_value())?;
         let mut hand = std::mem::take(&mut self.hand);
+        let after = (Bound::Excluded(&*hand), Bound::Unbounded);
+        let (key, _) = self.nodes.range::<[u8], _>(after).next()?;
         hand.clear();
         hand.extend_from_slice(key);
         let node = self.nodes.get_mut(&*hand)?;

@@ -193,10 +193,48 @@ impl Ticket {
     }
 
     /// Lets the waiting requests, and those that come later, read a response whose body is still arriving.
-    pub fn share(&self, entry: &Arc<Entry>) {
+    pub fn share(&mut self, entry: &Arc<Entry>) {
+        if self.leads() && self.variant.is_none() && entry.terms.vary.is_some() {
+            self.move_to_variant(entry);
+        }
         if let Some(progress) = &self.progress {
             progress.send_replace(Progress::Shared(Arc::clone(entry)));
         }
+    }
+
+    /// Makes the `Vary` of a response known before its body is complete, so that each other variant can get a fetch of its own.
+    fn move_to_variant(&mut self, entry: &Entry) {
+        let key = self.key_of(entry);
+        let Ok(charge) = self.store.charge_node(&key, self.limit) else {
+            return;
+        };
+        let mut shard = self.store.shard(&self.key).lock();
+        let base = shard.nodes.get_mut(&*self.key.bytes);
+        let Some(base) = base.filter(|base| Arc::ptr_eq(&base.generation, &self.generation)) else {
+            return;
+        };
+        base.vary.clone_from(&entry.terms.vary);
+        let own = std::mem::replace(&mut base.lanes[self.audience as usize], Lane::Open);
+        shard.set_entry(&self.key.bytes, None);
+        let node = shard
+            .nodes
+            .entry(key.as_slice().into())
+            .or_insert_with(|| Node::new(charge));
+        let lane = &mut node.lanes[self.audience as usize];
+        if !matches!(lane, Lane::Fetching(_)) {
+            *lane = own;
+        }
+        self.variant = Some(key.as_slice().into());
+    }
+
+    /// The key of the node to which a response belongs.
+    fn key_of(&self, entry: &Entry) -> KeyBytes {
+        let mut key = KeyBytes::from_slice(&self.key.bytes);
+        if entry.terms.vary.is_some() {
+            key.extend_from_slice(&END);
+            key.extend_from_slice(&entry.selector);
+        }
+        key
     }
 
     /// Ends the waiting without a response. The lane is left open, so the next request leads a new fetch.
@@ -250,11 +288,9 @@ impl Ticket {
     }
 
     fn insert(&self, entry: &Arc<Entry>, lane: Lane) -> Result<(), NotStored> {
-        let mut key = KeyBytes::from_slice(&self.key.bytes);
+        let key = self.key_of(entry);
         let mut charge = None;
         if entry.terms.vary.is_some() {
-            key.extend_from_slice(&END);
-            key.extend_from_slice(&entry.selector);
             charge = Some(self.store.charge_node(&key, self.limit)?);
         }
         let mut shard = self.store.shard(&self.key).lock();

@@ -37,7 +37,8 @@ pub struct Store {
     memory: Memory,
     /// Lets the writes of a proxy without a cache skip the invalidation.
     is_used: AtomicBool,
-    next_shard: AtomicUsize,
+    /// The shard in which eviction is at present.
+    swept_shard: AtomicUsize,
     evictions: AtomicU64,
 }
 
