@@ -37,7 +37,7 @@ pub use self::{
     freshness::{Failure, Freshness, Settings, StaleIfError},
     key::{Key, KeyParts, UrlPrefix},
     request::{Audience, RequestKind, Wishes, names_credentials},
-    response::{Exchange, Terms, judge, merge_not_modified},
+    response::{Exchange, Terms, is_lasting, judge, merge_not_modified},
     status::{CacheStatus, Forwarded},
     store::{Flight, Intent, Leading, Progress, Store, Ticket, Turn},
     vary::Selecting,

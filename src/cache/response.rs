@@ -83,6 +83,18 @@ pub fn judge(exchange: &Exchange<'_>, settings: &Settings) -> Result<Terms, NotS
     })
 }
 
+/// True if a response says that it will stay the same for a while, or has been for some time, like a maintenance page.
+#[must_use]
+pub fn is_lasting(headers: &Headers) -> bool {
+    let lifetime = Directives::of(headers)
+        .ok()
+        .and_then(|said| said.s_maxage.or(said.max_age));
+    lifetime.map_or_else(
+        || headers.contains_key("last-modified"),
+        |lifetime| !lifetime.is_zero(),
+    )
+}
+
 /// False for statuses that describe one request or one client rather than the resource. RFC 6585 forbids storing the last four.
 const fn may_be_stored(status: u16) -> bool {
     !matches!(status, ..200 | 206 | 304 | 407 | 408 | 411..=413 | 416 | 417 | 421 | 428 | 429 | 431 | 511)

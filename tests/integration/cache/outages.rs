@@ -56,7 +56,9 @@ async fn reads_survive_errors_and_the_loss_of_the_service_and_status_says_so() {
     })
     .await;
     assert_eq!(
-        proxy.logged(|line| line["cache"] == "stale_if_error").await["status"],
+        proxy
+            .logged(|line| line["fields"]["cache"] == "stale_if_error")
+            .await["status"],
         200
     );
 }
@@ -114,4 +116,27 @@ async fn an_expired_response_is_served_while_one_request_refreshes_it() {
     })
     .await;
     assert_eq!(app.requests(), 2);
+}
+
+#[tokio::test]
+async fn a_maintenance_page_is_asked_for_again_only_if_retry_on_says_so() {
+    let app = service(|request| {
+        let fields = if request.target.ends_with("lasting") {
+            FRESH
+        } else {
+            ""
+        };
+        (503, fields.to_owned(), String::new())
+    });
+    for (settings, target, is_retried) in [
+        ("cache: true", "/lasting", false),
+        ("cache: true", "/passing", true),
+        ("cache: true", "/plain/lasting", true),
+        ("cache: true, retry: { retry_on: [503] }", "/lasting", true),
+    ] {
+        let proxy = proxy(&config(settings, &app)).await;
+        let before = app.requests();
+        assert_eq!(get(&proxy, target, "").await.status, 503);
+        assert_eq!(app.requests() > before + 1, is_retried, "{settings}: {target}");
+    }
 }

@@ -117,7 +117,13 @@ impl Forwarding<'_> {
         };
         // A probe was this proxy's idea, so its client does not pay for it, whatever `retry_on` says.
         let is_endpoints_fault = has_other && (attempt.is_failed_probe() || is_suspect());
+        // A cache is there to spare the service, so it asks the same endpoint for such a page again only if `retry_on` says so.
+        let is_final = !has_other
+            && cx.is_cache_fetch()
+            && self.retries.retries_suspects()
+            && bellwether_cache::is_lasting(&response.head.headers);
         let again = retryable(cx, &self.retries, &response)
+            .filter(|_| !is_final)
             .or(is_endpoints_fault.then_some((Exposure::Maybe, RetryTrigger::Status)));
         if let Some((exposure, trigger)) = again {
             self.was_refused = attempt.ending() == Ending::ConnectFailed && exposure == Exposure::Nothing;
