@@ -240,11 +240,6 @@ mod controls {
     }
 
     #[test]
-    fn cached_responses_that_are_dated_by_their_arrival() {
-        is_noticed(Rule::CachedAsRequested, &["sessions see their own past"]);
-    }
-
-    #[test]
     fn answers_that_are_not_held_against_the_token() {
         is_noticed(Rule::CheckedAnswers, &["sessions see their own past"]);
     }

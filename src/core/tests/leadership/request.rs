@@ -621,12 +621,6 @@ impl Sim {
                 provenance.set_exact(at);
             } else {
                 provenance.at_most = Some(at);
-                if self.settings.lacks(Rule::CachedAsRequested) {
-                    provenance.at_least = here
-                        .view
-                        .member(request.target)
-                        .and_then(|known| known.position.clone());
-                }
             }
             let cached = Cached {
                 value,

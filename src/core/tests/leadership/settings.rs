@@ -52,8 +52,6 @@ pub enum Rule {
     OnlyClaimsAge,
     /// A cached response has to keep the level of the read.
     CachedLevels,
-    /// A cached response includes only what its member was known to have before the request was sent.
-    CachedAsRequested,
 }
 
 /// Longest time that a member that a registry has just named may take to tell its role.
