@@ -80,6 +80,12 @@ pub(super) fn notes(
             }
         }
     }
+    if route.cache().is_some() {
+        note(
+            "cache",
+            "a GET or HEAD may be answered from the cache, after the access rules and rate limits".to_owned(),
+        );
+    }
     if rules.grpc_web {
         note("grpc_web", "gRPC-Web calls are translated to gRPC".to_owned());
     }

@@ -132,6 +132,24 @@ async fn the_first_screen_is_narrow_and_its_read_shows_its_write() {
     assert!(help.contains("/fail/on") && help.contains("/metrics"), "{help}");
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cached_page_survives_the_loss_of_every_server() {
+    let (_terminal, mut keys, said) = Terminal::demo("");
+    eventually("it takes keys", || said.lock().contains("q quit")).await;
+    keys.write_all(b"h").unwrap();
+    eventually("the help", || said.lock().contains("/fail/none")).await;
+    let [proxy, app] = ["/news", "/fail/all"].map(|path| {
+        let help = said.lock();
+        let url = help.split(' ').find_map(|word| word.strip_suffix(path)).unwrap();
+        url.trim_start_matches("http://").parse().unwrap()
+    });
+    let page = ask(proxy, "GET", "/news", "", b"").await.text();
+    ask(app, "GET", "/fail/all", "", b"").await;
+    assert_eq!(ask(proxy, "GET", "/", "", b"").await.status, 503);
+    let reloaded = ask(proxy, "GET", "/news", "cache-control: max-age=0\r\n", b"").await;
+    assert_eq!((reloaded.status, reloaded.text()), (200, page));
+}
+
 /// Control: the script without a hold, above, shows what clients see when a leader is missed.
 #[tokio::test(flavor = "multi_thread")]
 async fn keys_in_any_order_cost_no_client_an_answer() {

@@ -83,6 +83,22 @@ freezes and cuts off its leader. You can also watch on the status page: http://{
             ],
         );
         text += &section(
+            "The cache, which keeps a page available when no server is left:",
+            &[
+                (
+                    format!("http://{proxy}/news"),
+                    "a page that is cached for a second",
+                ),
+                (format!("http://{app}/fail/all"), "every instance fails"),
+                (format!("http://{proxy}/"), "a page without a cache gets an error"),
+                (
+                    format!("-i http://{proxy}/news"),
+                    "this one is still served; see Cache-Status",
+                ),
+                (format!("http://{app}/fail/none"), "every instance recovers"),
+            ],
+        );
+        text += &section(
             "The ledger:",
             &[
                 (

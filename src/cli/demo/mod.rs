@@ -220,7 +220,11 @@ routes:
     timeout: 15s
     consistency: leader
     {retry}
-{orders}  - name: hello
+{orders}  - name: news
+    match: {{ path: /news }}
+    cluster: app
+    cache: {{ ttl: 1s, stale_if_error: 1h }}
+  - name: hello
     cluster: app
 clusters:
   ledger:
@@ -292,10 +296,12 @@ fn start(
         .name("demo".to_owned())
         .spawn(move || {
             runtime.block_on(async move {
+                let failing = apps::Failing::default();
                 for (index, listener) in apps.into_iter().enumerate() {
                     match TcpListener::from_std(listener) {
                         Ok(listener) => {
-                            drop(tokio::spawn(apps::serve(listener, index + 1, Arc::clone(&help))));
+                            let (failing, help) = (Arc::clone(&failing), Arc::clone(&help));
+                            drop(tokio::spawn(apps::serve(listener, index + 1, failing, help)));
                         }
                         Err(error) => tracing::error!(%error, "a demo service could not be started"),
                     }
