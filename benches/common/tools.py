@@ -19,6 +19,7 @@ import venv
 PACKAGES = {
     "haproxy": "haproxy",
     "nginx": "nginx",
+    "varnishd": "varnish",
     "gunicorn": "gunicorn",
     "puma": "puma",
     "uvicorn": "uvicorn",

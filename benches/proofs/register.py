@@ -21,6 +21,8 @@ class Member:
         #: How much each follower has said that it has; woken when that or the log grows.
         self.has, self.news = {}, asyncio.Condition()
         self.following = None
+        #: How long it takes to apply a write that it follows.
+        self.lag = 0.0
 
     async def serve(self):
         http = await asyncio.start_server(self.clients, self.address, self.port)
@@ -59,6 +61,7 @@ class Member:
                 return 200, {}, []
             case "POST", "/follow":
                 self.leads, self.epoch = False, int(asked["epoch"])
+                self.lag = float(asked.get("lag", 0))
                 if self.following:
                     self.following.cancel()
                 self.following = asyncio.create_task(self.follow(asked["host"], int(asked["port"]) + 1))
@@ -122,6 +125,8 @@ class Member:
                 reader, writer = await asyncio.open_connection(host, port)
                 writer.write(f"{len(self.log)}\n".encode())
                 while line := await reader.readline():
+                    if self.lag:
+                        await asyncio.sleep(self.lag)
                     self.apply(*json.loads(line))
                     writer.write(f"{len(self.log)}\n".encode())
                 writer.close()

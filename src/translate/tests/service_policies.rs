@@ -123,6 +123,7 @@ fn every_key_of_a_route_compiles_on_a_service() {
         "hedge: { delay: 50ms }, operation: read, failure_when: { status: [500] }",
         "rate_limit: { rate: 10/s }, fault: { abort: { status: 503, percent: 1% } }",
         "fallback: { service: orders, port: 81 }",
+        "cache: { ttl: 1s, stale_if_error: 1h }",
         "request_headers: { set: { a: b } }, cors: 'https://shop.example', compression: true, buffer: true, grpc_web: true",
     ] {
         let mesh = Mesh::new(&[policy(
