@@ -19,6 +19,9 @@ _bellwether() {
             bellwether,breaker)
                 cmd="bellwether__subcmd__breaker"
                 ;;
+            bellwether,cache)
+                cmd="bellwether__subcmd__cache"
+                ;;
             bellwether,capture)
                 cmd="bellwether__subcmd__capture"
                 ;;
@@ -91,6 +94,9 @@ _bellwether() {
             bellwether,wait)
                 cmd="bellwether__subcmd__wait"
                 ;;
+            bellwether__subcmd__cache,purge)
+                cmd="bellwether__subcmd__cache__subcmd__purge"
+                ;;
             bellwether__subcmd__capture,agent)
                 cmd="bellwether__subcmd__capture__subcmd__agent"
                 ;;
@@ -116,7 +122,7 @@ _bellwether() {
 
     case "${cmd}" in
         bellwether)
-            opts="-h -V --help --version run demo check config status events tap breaker endpoint explain leader sessions transaction copies stores fleet capture schema reload drain undrain quit wait log-level version"
+            opts="-h -V --help --version run demo check config status events tap breaker cache endpoint explain leader sessions transaction copies stores fleet capture schema reload drain undrain quit wait log-level version"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -142,6 +148,66 @@ _bellwether() {
                     ;;
                 --reason)
                     COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --admin)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --admin-token-file)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --admin-ca)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                -c)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        bellwether__subcmd__cache)
+            opts="-h --help purge"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        bellwether__subcmd__cache__subcmd__purge)
+            opts="-o -c -h --route --output --admin --admin-token-file --admin-ca --config --help"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 3 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --route)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --output)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
+                    return 0
+                    ;;
+                -o)
+                    COMPREPLY=($(compgen -W "text json" -- "${cur}"))
                     return 0
                     ;;
                 --admin)

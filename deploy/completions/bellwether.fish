@@ -34,6 +34,7 @@ complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "status" -d 'S
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "events" -d 'List recent events in a running proxy, such as ejections, reloads and leader changes'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "tap" -d 'Watch live requests, with the endpoint that each went to and why, its retries and its waits'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "breaker" -d 'Open a circuit breaker for maintenance, or close it again'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "cache" -d 'Purge responses from the cache of a running proxy'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "endpoint" -d 'Drain an endpoint for maintenance, or simulate its failure in a drill'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "explain" -d 'Show which route a request would take, and why earlier routes do not match'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "leader" -d 'Show which member of a cluster is the leader and why, or pause writes for a switchover'
@@ -115,6 +116,16 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand breaker" -l admin-
 complete -c bellwether -n "__fish_bellwether_using_subcommand breaker" -l admin-ca -d 'PEM file with the CA certificate to trust for an `https` admin address' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand breaker" -s c -l config -d 'Configuration file from which to read the admin address' -r -F
 complete -c bellwether -n "__fish_bellwether_using_subcommand breaker" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand cache; and not __fish_seen_subcommand_from purge" -s h -l help -d 'Print help'
+complete -c bellwether -n "__fish_bellwether_using_subcommand cache; and not __fish_seen_subcommand_from purge" -f -a "purge" -d 'Remove the cached responses of a route, or those whose URL begins with a prefix'
+complete -c bellwether -n "__fish_bellwether_using_subcommand cache; and __fish_seen_subcommand_from purge" -l route -d 'Purge only this route\'s responses, whatever its name looks like' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand cache; and __fish_seen_subcommand_from purge" -s o -l output -d 'Format of the output' -r -f -a "text\t''
+json\t''"
+complete -c bellwether -n "__fish_bellwether_using_subcommand cache; and __fish_seen_subcommand_from purge" -l admin -d 'Admin address of the running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand cache; and __fish_seen_subcommand_from purge" -l admin-token-file -d 'File that contains the token from `admin.auth`; alternatively, put the token itself in `$BELLWETHER_ADMIN_TOKEN`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand cache; and __fish_seen_subcommand_from purge" -l admin-ca -d 'PEM file with the CA certificate to trust for an `https` admin address' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand cache; and __fish_seen_subcommand_from purge" -s c -l config -d 'Configuration file from which to read the admin address' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand cache; and __fish_seen_subcommand_from purge" -s h -l help -d 'Print help'
 complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l for -d 'How long the override lasts. A drain: 10m by default, 24h at most. A drill: 1m by default, 1h at most' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l reason -d 'A reason to show in `status` and in the log' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l max -d 'Time limit for --wait: 60s by default' -r

@@ -320,6 +320,7 @@ const UNSEEN: &[&str] = &[
     "acme.dns.rfc2136.secret", "acme.external_account.hmac_key",
     "listener.accept_from", "listener.postgres.allow_roles", "listener.postgres.trust",
     "listener.postgres.consistency.on_lost", "endpoint.health_check_port", "endpoint.labels", "runtime.session_keys",
+    "runtime.cache.max_size",
     // Used while the file is read or tested.
     "root.include", "root.version", "test.body", "test.headers", "test.listener", "test.peer", "test.workload",
 ];

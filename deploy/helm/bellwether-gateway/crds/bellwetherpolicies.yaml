@@ -182,6 +182,10 @@ spec:
                       description: "Buffers requests and responses, so that slow clients do not tie up the service's workers."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
+                    cache:
+                      description: "Keeps responses in memory, and serves them to other clients for as long as their headers allow."
+                      nullable: true
+                      x-kubernetes-preserve-unknown-fields: true
                     rules:
                       description: "Per-request access rules for a Service or Namespace, each with a `match` and an `allow`."
                       nullable: true
