@@ -83,16 +83,10 @@ pub fn judge(exchange: &Exchange<'_>, settings: &Settings) -> Result<Terms, NotS
     })
 }
 
-/// True if a response says that it will stay the same for a while, or has been for some time, like a maintenance page.
+/// True if a response says that it will stay the same for a while, as a maintenance page may.
 #[must_use]
 pub fn is_lasting(headers: &Headers) -> bool {
-    let lifetime = Directives::of(headers)
-        .ok()
-        .and_then(|said| said.s_maxage.or(said.max_age));
-    lifetime.map_or_else(
-        || headers.contains_key("last-modified"),
-        |lifetime| !lifetime.is_zero(),
-    )
+    Directives::of(headers).is_ok_and(|said| said.s_maxage.or(said.max_age) > Some(Duration::ZERO))
 }
 
 /// False for statuses that describe one request or one client rather than the resource. RFC 6585 forbids storing the last four.
