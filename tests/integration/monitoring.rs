@@ -44,6 +44,7 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
     let routes = format!(
         "  secure: {{ address: '127.0.0.1:0', tls: {{ certificates: [{{ cert: {}, key: {} }}] }} }}\nroutes:\n  \
          - {{ name: pay, match: {{ path: /pay }}, cluster: payments }}\n  \
+         - {{ name: news, match: {{ path: /news }}, cluster: news, cache: {{ ttl: 1h }} }}\n  \
          - {{ name: busy, match: {{ path: /busy }}, cluster: busy }}\n  \
          - {{ name: search, match: {{ path: /search }}, cluster: search }}\n",
         files.cert.display(),
@@ -57,8 +58,9 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
     );
     let busy = crate::overload::Server::start();
     let clusters = format!(
-        "{clusters}  busy: {{ endpoints: [{}] }}\n",
-        busy.upstream.address()
+        "{clusters}  busy: {{ endpoints: [{}] }}\n  news: {{ endpoints: [{}] }}\n",
+        busy.upstream.address(),
+        good.address()
     );
     let (primary, replica) = crate::postgres_listener::pair(None, "").await;
     let routes = format!(
@@ -102,7 +104,7 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
     ];
     for expression in alerts.map(str::to_owned).into_iter().chain(dashboard_queries()) {
         eventually_async(&expression, || async {
-            for path in ["/pay", "/search"] {
+            for path in ["/pay", "/search", "/news"] {
                 get(proxy.web(), path).await;
             }
             for read in ["select 1", "select random()"] {
