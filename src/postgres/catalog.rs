@@ -56,7 +56,7 @@ pub struct Catalog {
     logins: u64,
     has_login_defaults: bool,
     /// Hash of the functions that may leave something which no reset removes.
-    hidden: u64,
+    pub(crate) hidden: u64,
     has_pinning_extension: bool,
     /// Equal for equal content.
     pub(crate) version: u64,
@@ -73,6 +73,13 @@ impl Catalog {
 
     /// The query whose rows are to be [added](Self::add). It marks more names than [`Self::DEFINITIONS`].
     pub const QUERY: &str = include_str!("released.sql");
+
+    /// Like [`Self::DEFINITIONS`], but without tables and views, which take most of the time in a large database.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn functions_query() -> String {
+        Self::DEFINITIONS.replacen("/* which */", "and false", 1)
+    }
 
     /// Judges the rows of [`Self::DEFINITIONS`], which takes a moment if there is much code. Every extension may keep session data.
     #[must_use]

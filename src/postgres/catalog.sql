@@ -16,7 +16,7 @@ with temporary as (
     where p.oid >= 16384 and pronamespace not in (select oid from temporary)
 ), relations as (
     select oid, relname, relkind, relpersistence, relrowsecurity, relispartition from pg_class
-    where oid >= 16384 and relpersistence <> 't' and relkind not in ('i', 'I', 't')
+    where oid >= 16384 and relpersistence <> 't' and relkind not in ('i', 'I', 't') /* which */
 ), expressions (relation, tree) as (
     select adrelid, adbin::text from pg_attrdef
     union all select conrelid, conbin::text from pg_constraint where conbin is not null
@@ -111,7 +111,8 @@ from trees
 union all select 'word', parent.relname::text, 'plain', string_agg(quote_ident(child.relname), ' ')
 from pg_inherits join relations parent on parent.oid = inhparent join relations child on child.oid = inhrelid group by 2
 union all select distinct 'written', relname::text, 'plain', quote_ident(typname)
-from pg_type t join pg_depend on (refclassid, refobjid, classid) = ('pg_type'::regclass, t.oid, 'pg_class'::regclass)
+from pg_type t cross join lateral unnest(array[t.oid, typarray]) used (id)
+    join pg_depend on (refclassid, refobjid, classid) = ('pg_type'::regclass, id, 'pg_class'::regclass)
     join relations r on r.oid = objid where typtype = 'd' and t.oid >= 16384
 union all select distinct 'written', relname::text, 'plain', format('%I()', proname)
 from pg_trigger join relations r on r.oid = tgrelid join functions f on f.oid = tgfoid

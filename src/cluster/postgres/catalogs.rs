@@ -64,6 +64,8 @@ pub struct LoadedCatalog {
     /// Empty until a load has succeeded.
     fingerprint: String,
     has_failed: bool,
+    /// It has only the functions, so it is never current.
+    is_preview: bool,
     /// Since the last success the proxy has lacked a right, so room at the server would not help.
     is_refused: bool,
     looked_up: Vec<u64>,
@@ -102,7 +104,7 @@ impl SharedCatalog {
     /// The catalog, and whether it is current.
     pub fn get(&self, now: Moment) -> (Guard<Arc<LoadedCatalog>>, bool) {
         let loaded = self.loaded.load();
-        let is_current = loaded.includes(self.definitions(), now);
+        let is_current = loaded.includes(self.definitions(), now) && !loaded.is_preview;
         (loaded, is_current)
     }
 
@@ -173,6 +175,7 @@ impl SharedCatalog {
         cluster: &Arc<Cluster>,
         index: usize,
         known: &str,
+        wheel: &Wheel,
     ) -> Result<(String, Option<Catalog>), Failure> {
         // The proxy has a connection to its own database anyway, but a whole load would keep logins waiting there.
         let is_own = cluster
@@ -194,6 +197,9 @@ impl SharedCatalog {
             (kept, Ok(found))
         } else {
             let new = PostgresConnection::open(cluster, index, Some(&self.database)).await?;
+            if known.is_empty() {
+                self.preview(&new, wheel).await;
+            }
             let result = new.catalog(known, self.pinning.clone()).await;
             (new, result)
         };
@@ -206,6 +212,20 @@ impl SharedCatalog {
             false => connection.close().await,
         }
         result
+    }
+
+    /// Publishes the functions of a large database ahead of its first catalog. Sessions then know which settings to look for, and can
+    /// share connections as they do while any catalog is outdated, rather than each keeping one.
+    async fn preview(&self, connection: &PostgresConnection, wheel: &Wheel) {
+        if let Ok(Some(functions)) = connection.functions_if_large(self.pinning.clone()).await {
+            self.loaded.store(Arc::new(LoadedCatalog {
+                catalog: Arc::new(functions),
+                is_preview: true,
+                definitions: self.definitions(),
+                valid_until: wheel.now().plus(TIME_LIMIT),
+                ..LoadedCatalog::default()
+            }));
+        }
     }
 
     async fn load(self: &Arc<Self>, cluster: &Arc<Cluster>, wheel: &Wheel) -> LoadedCatalog {
@@ -237,7 +257,7 @@ impl SharedCatalog {
                 return Ok((last.fingerprint.clone(), None));
             }
             activity = seen.map(|seen| (seen, began));
-            self.load_changed(cluster, index, &last.fingerprint).await
+            self.load_changed(cluster, index, &last.fingerprint, wheel).await
         };
         let result = tokio::select! {
             result = within(TIME_LIMIT, loading) => result,
@@ -265,6 +285,7 @@ impl SharedCatalog {
                     catalog: catalog.map_or_else(|| Arc::clone(&last.catalog), Arc::new),
                     fingerprint,
                     has_failed: false,
+                    is_preview: false,
                     is_refused: false,
                     looked_up,
                     activity,

@@ -54,7 +54,7 @@ impl std::fmt::Debug for Shared {
     }
 }
 
-/// The facts about a primary that can make a pool's idle connections unwelcome or outdated.
+/// The facts about a primary that can make a pool's idle connections unwelcome.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Survey {
@@ -62,8 +62,9 @@ pub struct Survey {
     pub free_connections: i64,
     /// The databases that a statement needs for itself, such as `DROP DATABASE`.
     pub claimed_databases: Vec<String>,
-    /// A value that changes when a new connection might differ from an open one.
-    pub logins: String,
+    /// The databases and roles that have reached their `CONNECTION LIMIT`.
+    pub full_databases: Vec<String>,
+    pub full_roles: Vec<String>,
 }
 
 struct VerifierSource {

@@ -61,7 +61,8 @@ pub struct SharedRole {
     habit: Mutex<Habit>,
     has_new_password: AtomicBool,
     next_password_test: Mutex<Moment>,
-    recalls: Mutex<Option<Recall>>,
+    /// One for each [`Recall`].
+    recalls: [AtomicBool; 2],
 }
 
 /// How the last sessions of a role have lived.
@@ -123,15 +124,16 @@ impl SharedRole {
         is_due
     }
 
-    /// The most that [`Self::note_recall`] has been told. The proxy itself uses neither.
+    /// Where its sessions have asked for an ID that an earlier transaction has drawn.
     pub fn recalls(&self) -> Option<Recall> {
-        *self.recalls.lock()
+        [Recall::Unusual, Recall::Usual]
+            .into_iter()
+            .find(|recall| self.recalls[*recall as usize].load(Ordering::Relaxed))
     }
 
-    /// Takes note of where a session has asked for an ID that an earlier transaction has drawn.
+    /// Takes note of that.
     pub fn note_recall(&self, recall: Recall) {
-        let mut recalls = self.recalls.lock();
-        *recalls = recalls.max(Some(recall));
+        self.recalls[recall as usize].store(true, Ordering::Relaxed);
     }
 
     /// What to expect of a new session.

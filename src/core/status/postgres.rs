@@ -152,7 +152,8 @@ impl PostgresTrouble {
                 format!("Many sessions of {subject} cannot share their connections to {cluster}"),
                 "Gives each pinned session its own connection, in addition to `pool.size`, but leaves the server's last connections to administrators and probes.",
                 "Run `bellwether sessions` to see what pins each session. Have the application \
-                 release that after use, or leave room for these sessions in max_connections.".to_owned(),
+                 release that after use, or leave room for these sessions in max_connections. If the \
+                 proxy has just started or a migration has just run, this ends once the catalog has been read.".to_owned(),
             ),
             Self::PoolLogins => (
                 "postgres_pool_logins",

@@ -269,21 +269,23 @@ impl Session {
         if let Some(lending) = &mut self.lending {
             // An outdated catalog does not show which tables have a sequence.
             let draws = effects & DRAWS == DRAWS || (traits.has(INSERTS) && !conditions.knows(traits));
-            lending.has_prepared = false;
+            (lending.has_prepared, lending.has_rows) = (false, false);
             lending.drawn = match traits.kind {
-                _ if draws => Drawn::Untold,
+                _ if draws => Drawn::ByLastStatement,
                 // Drivers look for the sequence in the catalog, and send `COMMIT` and `DEALLOCATE` by themselves.
                 Kind::Read if traits.has(DIFFERS) && !traits.has(RECALLS) => lending.drawn,
                 kind if kind == Kind::Control || !traits.deallocated.is_empty() => lending.drawn,
                 _ => lending.drawn.min(Drawn::Earlier),
             };
-            lending.has_rows = false;
             if traits.has(RECALLS)
-                && traits.word.as_deref() != Some(b"lastval")
+                && (traits.word.as_deref() != Some(b"lastval") || lending.recall == Recall::Unusual)
                 && !traits.has(DERIVED)
                 && self.transaction.effects & WRITES == 0
             {
-                self.news.recalled = Some(Recall::Usual);
+                self.news.recalled = Some(lending.recall);
+            }
+            if draws {
+                lending.recall = Recall::Usual;
             }
             self.signalling = traits.signal().map_or(Signalling::No, Signalling::Expected);
             effects = self.run_in_pool(link, traits, conditions);
@@ -403,11 +405,11 @@ impl Session {
                     self.may_have_committed();
                 }
                 if let Some(lending) = &mut self.lending {
-                    lending.drawn = lending.drawn.min(match (tag.first_chunk(), lending.has_rows) {
-                        (Some(b"INSERT"), true) => Drawn::Returned,
-                        (Some(b"COMMIT" | b"INSERT" | b"SELECT"), _) => Drawn::Untold,
-                        _ => Drawn::Earlier,
-                    });
+                    match (tag.first_chunk(), lending.has_rows) {
+                        (Some(b"COMMIT"), _) | (Some(b"INSERT"), true) => lending.recall = Recall::Unusual,
+                        (Some(b"INSERT" | b"SELECT"), _) => {}
+                        _ => lending.drawn = lending.drawn.min(Drawn::Earlier),
+                    }
                 }
             }
             (Response::Ready, _) => {

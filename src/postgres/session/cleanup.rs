@@ -65,6 +65,9 @@ pub(super) struct Traces {
     /// The generation of the catalog when it was last given to a session; none while it is new.
     generation: Option<u64>,
     types: Option<u64>,
+    /// The catalog's hash of the functions that no reset cleans up after, as it was when the first session had the connection.
+    first_hidden: u64,
+    has_changed_hands: bool,
 }
 
 impl Traces {
@@ -104,8 +107,16 @@ impl Traces {
         self.needs = self.needs.max(needs);
     }
 
-    /// The cleanup for the next session, which has seen this generation of the catalog. None if the connection is new.
-    pub(super) fn pass_on(&mut self, generation: u64, has_same_settings: bool) -> Option<Cleanup> {
+    /// The cleanup for the next session, which has seen the catalog with these hashes. None if the connection is new.
+    pub(super) fn pass_on(
+        &mut self,
+        (generation, hidden): (u64, u64),
+        has_same_settings: bool,
+    ) -> Option<Cleanup> {
+        self.has_changed_hands = !self.is_new();
+        if self.is_new() {
+            self.first_hidden = hidden;
+        }
         // This bounds the time for which plans outlive DDL, and for which the effects of code that the catalog did not know survive.
         let has_old_plans = self.generation.replace(generation)? != generation;
         let has_foreign_values =
@@ -134,6 +145,11 @@ impl Traces {
 
     pub(super) const fn has_used_temporary_table(&self) -> bool {
         self.ran & (TEMPORARY | TRANSIENT) != 0
+    }
+
+    /// True if another session may have resolved types on it before any catalog showed that they differ between schemas.
+    pub(super) const fn may_have_unrecorded_types(&self, hidden: u64) -> bool {
+        self.has_changed_hands && self.first_hidden != hidden
     }
 
     /// The hash of the schemas in which its functions have found their types, if that can matter.

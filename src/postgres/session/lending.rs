@@ -74,7 +74,7 @@ pub struct Demand {
     pub patience: Duration,
     /// True while the pool has seldom been short, so that it can afford to save a `lastval` for which nobody is likely to ask.
     pub is_rare: bool,
-    /// Set if sessions of its pool have lately done that by `currval`, outside a transaction.
+    /// Where sessions of its role have done that by `currval`, outside a transaction.
     pub recalls: Option<Recall>,
 }
 
@@ -85,7 +85,7 @@ pub enum Recall {
     /// After a write that has stood alone, and has told it nothing.
     #[default]
     Usual,
-    /// A session treats this like `Usual`.
+    /// Also after `RETURNING` or `COMMIT`.
     Unusual,
 }
 
@@ -94,12 +94,8 @@ pub enum Recall {
 pub(super) enum Drawn {
     #[default]
     Nothing,
-    /// By a statement before the last one.
     Earlier,
-    /// By the last statement, whose `RETURNING` has probably told the client.
-    Returned,
-    /// By the last statement, so that the client may be about to ask for it.
-    Untold,
+    ByLastStatement,
 }
 
 /// What only a session in a pool has.
@@ -108,6 +104,8 @@ pub(super) struct Lending {
     /// Its own part of the connections that it has given, for the case that it gets them back.
     parked: [Option<Box<Link>>; 2],
     pub(super) drawn: Drawn,
+    /// What a question for that value would be now.
+    pub(super) recall: Recall,
     /// The statement that runs has returned a row.
     pub(super) has_rows: bool,
     /// It has run nothing since its last Parse.
@@ -204,28 +202,20 @@ impl Session {
             return Offer::Bound(Bond::Unknown);
         }
         let goes_on = self.next & (WRITES | BEGINS) != 0 && self.next & RECALLS == 0;
-        let drawn = if goes_on {
-            lending.drawn.min(Drawn::Earlier)
-        } else {
-            lending.drawn
-        };
+        let may_recall = lending.drawn == Drawn::ByLastStatement && !goes_on;
+        let is_habit = demand.recalls >= Some(lending.recall);
         if self.next & RECALLS != 0
-            || (drawn == Drawn::Untold && demand.idle < demand.patience)
+            || (may_recall && (is_habit || lending.recall == Recall::Usual) && demand.idle < demand.patience)
             || ((lending.has_prepared || !is_synced) && demand.idle < PROMPT)
         {
             return Offer::Soon;
         }
-        // `lastval` can be carried to another connection, but `currval` cannot.
-        if drawn == Drawn::Untold && demand.recalls.is_some() && demand.idle < FORGOTTEN {
+        if may_recall && is_habit && demand.idle < FORGOTTEN {
             return Offer::Bound(Bond::Sequence);
         }
-        lending.drawn = Drawn::Nothing;
-        let carries_value = match drawn {
-            Drawn::Nothing => false,
-            Drawn::Earlier => demand.recalls.is_some(),
-            Drawn::Returned => demand.recalls.is_some() || demand.is_rare,
-            Drawn::Untold => true,
-        };
+        let carries_value = std::mem::take(&mut lending.drawn) != Drawn::Nothing
+            && ((may_recall && (lending.recall == Recall::Usual || demand.is_rare))
+                || demand.recalls.is_some());
         if is_known && !carries_value {
             return Offer::Now;
         }

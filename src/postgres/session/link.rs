@@ -182,7 +182,7 @@ impl Link {
             self.assign(&all);
             self.record(Trace::Reassigned);
         } else if let Some(cleanup) =
-            (self.backend.traces).pass_on(state.generation(), self.backend.settings == all)
+            (self.backend.traces).pass_on((state.generation(), state.hidden), self.backend.settings == all)
         {
             self.hand_over(cleanup, &all);
         } else {

@@ -79,6 +79,8 @@ pub(super) struct SessionState {
     is_catalog_current: bool,
     logins: u64,
     generation: u64,
+    /// That catalog's hash of the functions that no reset cleans up after.
+    pub(super) hidden: u64,
     pub(super) schemas: Schemas,
 }
 
@@ -154,7 +156,7 @@ impl SessionState {
         }
         self.is_catalog_current = is_current;
         if std::mem::replace(&mut self.generation, catalog.generation) != catalog.generation {
-            self.schemas = Schemas::Unknown;
+            (self.schemas, self.hidden) = (Schemas::Unknown, catalog.hidden);
         }
         if std::mem::replace(&mut self.catalog, catalog.version) != catalog.version {
             self.login.note_midway(&catalog.resets);

@@ -73,24 +73,37 @@ impl Session {
         };
     }
 
+    /// Asks for a new connection, and succeeds only if the session cannot take one.
+    fn leave_if_possible(&self, link: &Link) -> Result<(), Lack> {
+        let residue = &self.state.residue;
+        if self.has_transaction() || link.exchange.unsynced() >= Unsynced::Begin {
+            Ok(())
+        } else if residue.unknown() != 0 && !residue.has_failed_inspection() {
+            Err(Lack::Inspection)
+        } else if self.can_change_connection() {
+            Err(Lack::Login(Report::FOREIGN_TYPES))
+        } else {
+            Ok(())
+        }
+    }
+
     /// Succeeds if a statement may run on this connection, and then records which types it resolves.
     pub(super) fn check_types(&mut self, link: &mut Link, traits: &Traits) -> Result<(), Lack> {
         let is_typed = link.is_pooled && traits.has(TYPED);
-        let is_last_chance = link.has_foreign_types && traits.has(BINDS) && !self.has_transaction();
+        let is_binding = traits.has(BINDS) && !self.has_transaction();
+        if (is_typed || is_binding) && link.backend.traces.may_have_unrecorded_types(self.state.hidden) {
+            self.leave_if_possible(link)?;
+        }
         // In a failed transaction, a single statement does not run, and the server answers no question.
         let has_failed = self.status == Status::Failed;
-        if (is_typed && !(has_failed && traits.statements == 1)) || is_last_chance {
+        if (is_typed && !(has_failed && traits.statements == 1)) || (is_binding && link.has_foreign_types) {
             let schemas = match is_typed && (has_failed || traits.has(REPATHS)) {
                 true => None,
                 false => Some(self.schemas().ok_or(Lack::Schemas)?),
             };
             if link.has_foreign_types && schemas != link.backend.types() {
-                let is_between = !self.has_transaction() && link.exchange.unsynced() < Unsynced::Begin;
-                let residue = &self.state.residue;
-                if is_between && residue.unknown() != 0 && !residue.has_failed_inspection() {
-                    return Err(Lack::Inspection);
-                }
-                if is_typed || (is_between && self.can_change_connection()) {
+                self.leave_if_possible(link)?;
+                if is_typed {
                     return Err(Lack::Login(Report::FOREIGN_TYPES));
                 }
             }

@@ -30,6 +30,10 @@ impl SignalCall {
     /// Reads what follows `SELECT`.
     fn of(tokens: &[Token<'_>]) -> Option<Self> {
         let tokens = match tokens {
+            [star, from, rest @ ..] if star.is(&["*"]) && from.is(&["from"]) => rest,
+            _ => tokens,
+        };
+        let tokens = match tokens {
             [schema, _dot, rest @ ..] if schema.is(&["pg_catalog"]) => rest,
             _ => tokens,
         };

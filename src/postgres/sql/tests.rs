@@ -441,6 +441,7 @@ fn only_a_plain_call_is_taken_for_a_signal() {
     }
     for (text, found) in [
         ("select pg_cancel_backend(1234567890)", Some((id, false))),
+        ("select * from pg_cancel_backend(1234567890)", Some((id, false))),
         (
             "select pg_catalog.pg_terminate_backend('1234567890'::int, 500) as done",
             Some((id, true)),

@@ -69,12 +69,20 @@ async fn connections_outlast_their_clients_but_not_their_database_or_defaults() 
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     assert_eq!(ask(PROCESS), process);
 
-    let open = || primary.sql("select count(*) from pg_stat_activity where usename = 'shop'");
-    primary.sql("alter role shop set work_mem = '77MB'");
-    eventually("they are outdated", || open() == "0").await;
-    assert_eq!(ask("show work_mem"), "77MB");
-
     let operator = Client::new(proxy.web()).await;
+    operator.query("alter role shop set work_mem = '77MB'").await;
+    assert_eq!(ask("show work_mem"), "77MB");
+    operator
+        .query("drop role shop; create role shop login password 'hünter2'")
+        .await;
+    assert_eq!(ask("select current_user"), "shop");
+
+    primary.sql("alter role shop connection limit 1");
+    eventually("they make room for others", || {
+        primary.sql("select count(*) from pg_stat_activity where usename = 'shop'") == "0"
+    })
+    .await;
+    ask("select 1");
     assert_eq!(operator.query("create database copy template kept").await, "");
     ask("select 1");
     primary.sql("drop database kept");

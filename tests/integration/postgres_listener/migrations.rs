@@ -139,3 +139,47 @@ async fn a_plain_insert_leaves_no_value_for_the_next_client() {
         }
     }
 }
+
+#[tokio::test]
+async fn a_session_leaves_its_connection_when_the_tenants_come_to_differ() {
+    let schema = "create schema a; create table a.prices as select 1::numeric(5, 0) as price;
+        create schema b; create table b.prices (like a.prices); insert into b.prices values (1); set search_path = a;
+        create function public.price() returns numeric language plpgsql
+            as 'declare one prices%rowtype; begin select price into one.price from prices; return one.price; end'";
+    let (_primary, _replica, proxy) = pooled("pool: 1", schema).await;
+    let (a, b) = (
+        session(&proxy, &["set search_path = a, public"]).await,
+        session(&proxy, &["set search_path = b, public"]).await,
+    );
+    assert_eq!(
+        [a.query("select price()").await, b.query("select price()").await],
+        ["1"; 2]
+    );
+    b.query("alter table prices alter price type numeric(7, 2); update prices set price = 1.49")
+        .await;
+    eventually_async("it has its own type", || async {
+        b.query("select price()").await == "1.49"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_setting_from_a_function_survives_the_two_loads_of_a_large_catalog() {
+    let (primary, _replica, proxy) = pooled("pool: 1", "").await;
+    primary.sql("create database large");
+    let owner = Client::to(primary.address(), "large").await;
+    let setup = "do $$ begin for n in 1..4500 loop execute format('create type t%s as ()', n); end loop; end $$;
+        create function enter() returns text language sql as $$ select set_config('app.tenant', 'a', false) $$";
+    assert_eq!(owner.query(setup).await, "");
+    let (one, other) = (
+        Client::to(proxy.web(), "large").await,
+        Client::to(proxy.web(), "large").await,
+    );
+    assert_eq!(one.query("select enter()").await, "a");
+    eventually_async("they share", || async {
+        one.query(PROCESS).await == other.query(PROCESS).await
+    })
+    .await;
+    assert_ne!(other.query("show app.tenant").await, "a");
+    assert_eq!(one.query("show app.tenant").await, "a");
+}

@@ -136,9 +136,10 @@ async fn a_session_keeps_what_it_has_and_the_next_finds_none_of_it() {
     one.query("select 1").await;
     other.query("select 1").await;
     assert_eq!(one.query("select lastval()").await, "3");
-    // A client needs no `currval` after these, so they pin no session.
+    // Nobody has asked for `currval` after these, so they pin no session.
     for insert in [
         "insert into jobs default values returning id",
+        "begin; insert into jobs default values; commit",
         "insert into t values (1)",
     ] {
         let process = one.query(PROCESS).await;

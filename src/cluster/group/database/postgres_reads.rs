@@ -30,10 +30,10 @@ const ACTIVITY: &str = "select concat_ws(' ', pg_conf_load_time(), string_agg(co
     pg_stat_get_db_tuples_updated(id), pg_stat_get_db_tuples_deleted(id)), ' ')) from pg_database, unnest(array[oid, 0]) id
     where datname = $1::name having current_setting('track_counts')::bool";
 /// Covers `pg_hba.conf` with its groups, the role, the database and their defaults. A login trigger can decide by anything, so a
-/// database that has one gives no row.
-const LOGIN_RULES: &str = "select concat_ws(' ', pg_conf_load_time(), r, d, has_database_privilege(r.oid, d.oid, 'connect'),
-    (select sum(hashtext(concat(roleid::regrole, m))) from pg_auth_members m),
-    (select sum(hashtext(s::text)) from pg_db_role_setting s where setrole in (0, r.oid)))
+/// database that has one gives no row. The first word alone changes when a new connection would differ from an open one.
+const LOGIN_RULES: &str = "select concat_ws(' ', concat_ws('/', r.oid, d.oid,
+    (select sum(hashtext(s::text)) from pg_db_role_setting s where setrole in (0, r.oid) and setdatabase in (0, d.oid))), pg_conf_load_time(), r, d, has_database_privilege(r.oid, d.oid, 'connect'),
+    (select sum(hashtext(concat(roleid::regrole, m))) from pg_auth_members m))
     from pg_roles r, pg_database d where (rolname, datname) = ($1::name, $2::name) and to_jsonb(d) ->> 'dathasloginevt' is distinct from 'true'";
 const FREE_CONNECTIONS: &str =
     "select current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
@@ -41,9 +41,11 @@ const FREE_CONNECTIONS: &str =
 /// `DROP DATABASE`, and the statements that copy or rename a database, hold such a lock while they wait for its connections to end.
 const CLAIMED_DATABASES: &str = "array(select datname::text from pg_locks join pg_database d on d.oid = objid
     where locktype = 'object' and classid = 1262 and mode in ('ShareLock', 'AccessExclusiveLock'))";
-/// Changes with the defaults of roles and databases, and when a role is dropped that still has connections.
-const LOGINS: &str = "concat((select sum(hashtext(s::text)) from pg_db_role_setting s),
-    array(select distinct usesysid from pg_stat_activity where usesysid is not null and usename is null order by 1))";
+const FULL_DATABASES: &str = "array(select datname::text from pg_database where datconnlimit between 0 and pg_stat_get_db_numbackends(oid))";
+const FULL_ROLES: &str = "array(select rolname::text from pg_roles r
+    where rolconnlimit >= 0 and rolconnlimit <= (select count(*) from pg_stat_activity where usesysid = r.oid))";
+/// That is about a thousand tables with their indexes.
+const IS_LARGE: &str = "select where pg_relation_size('pg_class') > 768 * 1024";
 const MAY_LOG_IN: &str = "select from pg_roles where rolname = $1::name and rolcanlogin";
 const HAS_ROOM: &str = "select from pg_database where datname = current_database() and datconnlimit < 0
     and (select rolconnlimit < 0 from pg_roles where rolname = session_user)
@@ -213,7 +215,8 @@ impl PostgresConnection {
     }
 
     pub(crate) async fn survey(&self) -> Result<Survey, Failure> {
-        let query = format!("select ({FREE_CONNECTIONS}), {CLAIMED_DATABASES}, {LOGINS}");
+        let query =
+            format!("select ({FREE_CONNECTIONS}), {CLAIMED_DATABASES}, {FULL_DATABASES}, {FULL_ROLES}");
         let rows = self.rows(&query, &[]).await?;
         let row = rows
             .first()
@@ -221,7 +224,8 @@ impl PostgresConnection {
         Ok(Survey {
             free_connections: row.try_get(0).map_err(failed)?,
             claimed_databases: row.try_get(1).map_err(failed)?,
-            logins: row.try_get(2).map_err(failed)?,
+            full_databases: row.try_get(2).map_err(failed)?,
+            full_roles: row.try_get(3).map_err(failed)?,
         })
     }
 
@@ -263,7 +267,33 @@ impl PostgresConnection {
         if fingerprint == known {
             return Ok((fingerprint, None));
         }
-        let rows = self.rows(Catalog::DEFINITIONS, &[]).await?;
+        let catalog = self
+            .judge(Catalog::DEFINITIONS, fingerprint.clone(), pinning)
+            .await?;
+        Ok((fingerprint, Some(catalog)))
+    }
+
+    /// A catalog of only the functions, if the database has so many tables that the whole one would take a while.
+    pub(crate) async fn functions_if_large(
+        &self,
+        pinning: Option<Arc<[String]>>,
+    ) -> Result<Option<Catalog>, Failure> {
+        match self.rows(IS_LARGE, &[]).await?.is_empty() {
+            true => Ok(None),
+            false => (self
+                .judge(&Catalog::functions_query(), String::new(), pinning)
+                .await)
+                .map(Some),
+        }
+    }
+
+    async fn judge(
+        &self,
+        query: &str,
+        fingerprint: String,
+        pinning: Option<Arc<[String]>>,
+    ) -> Result<Catalog, Failure> {
+        let rows = self.rows(query, &[]).await?;
         let judging = tokio::task::spawn_blocking(move || {
             let columns = |row| [0, 1, 2, 3].map(|column| Row::try_get(row, column).unwrap_or_default());
             let pins = |name: &str| {
@@ -271,11 +301,9 @@ impl PostgresConnection {
                     .as_ref()
                     .is_none_or(|all| all.iter().any(|own| own == name))
             };
-            let catalog = Catalog::judging(&rows.iter().map(columns).collect::<Vec<_>>(), &fingerprint, pins);
-            (fingerprint, catalog)
+            Catalog::judging(&rows.iter().map(columns).collect::<Vec<_>>(), &fingerprint, pins)
         });
-        let (fingerprint, catalog) = judging.await.map_err(Failure::not_understood)?;
-        Ok((fingerprint, Some(catalog)))
+        judging.await.map_err(Failure::not_understood)
     }
 
     /// Says goodbye, so that the server logs no lost connection.

@@ -513,10 +513,8 @@ impl Driver {
         if let Some(pooling) = &self.pooling {
             pooling.meter.count_answers(news.answers);
         }
-        if news.recalled.is_some()
-            && let Some(place) = self.primary.as_mut().and_then(Server::place)
-        {
-            place.note_recall();
+        if let Some(recall) = news.recalled {
+            self.role.note_recall(recall);
         }
         if let Some(signal) = news.signal {
             self.pass_signal(signal);

@@ -66,6 +66,7 @@ pub(super) struct Logins {
     /// Each with the value of `definitions` before it was read.
     verifiers: Answers<(u64, Option<String>)>,
     consents: Answers<Consent>,
+    identities: Mutex<HashMap<u64, Arc<AtomicU64>>>,
     /// Counts commits with DDL.
     definitions: AtomicU64,
 }
@@ -77,6 +78,16 @@ impl Logins {
 }
 
 impl Pools {
+    /// A hash of what a login to this role and database has last been found to get: their OIDs and their default settings. Only
+    /// connections that were opened under the same value are shared, so a new client never gets those of a dropped namesake.
+    pub(super) fn identity(&self, role: &str, database: &str) -> Arc<AtomicU64> {
+        let mut all = self.logins.identities.lock();
+        if all.len() % MOST == MOST - 1 {
+            all.retain(|_, identity| Arc::strong_count(identity) > 1);
+        }
+        Arc::clone(all.entry(self.hasher.hash_one((role, database))).or_default())
+    }
+
     /// Lets the server decide the next logins of a role, because it has just refused one.
     pub(super) fn forget_logins(&self, role: &str) {
         let (role, logins) = (self.hasher.hash_one(role), &self.logins);
@@ -198,14 +209,17 @@ impl ConnectionCx {
             self.worker.tools.wheel.now(),
             pools.logins.definitions.load(Ordering::Acquire),
         );
-        // With any other secret, only a login shows that the server still has the same password.
-        let rules = if !is_current && caller.written.is_none() && matches!(secret, Some(Secret::Stored(_))) {
+        let mut rules = None;
+        if !is_current {
             let database = startup.database();
             let query = Box::pin(found.0.postgres_login_rules(found.1, &role, &database));
-            timeout(BRIEF, query).await.ok().flatten()
-        } else {
-            None
-        };
+            rules = timeout(BRIEF, query).await.ok().flatten();
+            if let Some((identity, _)) = rules.as_deref().and_then(|rules| rules.split_once(' ')) {
+                (pools.identity(&role, &database)).store(pools.hasher.hash_one(identity), Ordering::Relaxed);
+            }
+        }
+        // With any other secret, only a login shows that the server still has the same password.
+        let rules = rules.filter(|_| caller.written.is_none() && matches!(secret, Some(Secret::Stored(_))));
         let (primary, said) = match &mut *consent {
             Some((_, known)) if is_current => (self.join_pool(found, startup), known.said.clone()),
             Some((at, known)) if rules.is_some() && known.rules == rules => {

@@ -129,8 +129,6 @@ struct SharedPool {
     outside: AtomicUsize,
     /// Times that a session has given up a connection which it would rather have kept.
     demands: AtomicU32,
-    /// The number of times that sessions may still be pinned in vain after the pool's last call of `currval`.
-    recalls: AtomicU32,
     spares: Mutex<Spares>,
     connections: Mutex<Vec<Weak<Facts>>>,
     login_requests: LoginRequests,
@@ -181,7 +179,6 @@ impl Pools {
                 state: Mutex::new(Pool::new(size)),
                 outside: 0.into(),
                 demands: 0.into(),
-                recalls: 0.into(),
                 spares: Mutex::default(),
                 connections: Mutex::default(),
                 login_requests: LoginRequests::default(),

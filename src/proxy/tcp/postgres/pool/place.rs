@@ -231,24 +231,6 @@ impl Place {
         }
     }
 
-    /// Takes note that a session has called `currval` outside the transaction of its insert.
-    pub(in super::super) fn note_recall(&self) {
-        self.pool.recalls.store(OFTEN, Relaxed);
-    }
-
-    /// True if that has happened lately, so that it is worth pinning a session after an insert.
-    pub(super) fn expects_recall(&self) -> bool {
-        self.pool.recalls.load(Relaxed) > 0
-    }
-
-    /// Counts a session that was pinned for that.
-    pub(super) fn count_pin_for_recall(&self) {
-        _ = self
-            .pool
-            .recalls
-            .fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1));
-    }
-
     pub(super) fn give(&mut self, backend: Backend, now: Moment) {
         let Some(mut pooled) = self.connection.take() else {
             return;

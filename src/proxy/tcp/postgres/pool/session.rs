@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use bellwether_core::group::Set;
 use bellwether_core::status::PostgresTrouble;
 use bellwether_core::{Moment, Reason};
 use bellwether_postgres::startup::Startup;
-use bellwether_postgres::{Bond, Conditions, Demand, Offer, Recall, Report, Role, Session, Step};
+use bellwether_postgres::{Bond, Conditions, Demand, Offer, Report, Role, Session, Step};
 use tokio::time::timeout;
 
 use super::statistics::Meter;
@@ -51,6 +51,8 @@ pub(in super::super) struct Pooling {
     pub(in super::super) definitions: u64,
     /// Of the catalog.
     pub(in super::super) era: u64,
+    /// See [`Pools::identity`].
+    identity: Arc<AtomicU64>,
     wait: Duration,
     waits_since: Option<Moment>,
     unreachable_since: Option<Moment>,
@@ -81,6 +83,7 @@ impl Pooling {
         Box::new(Self {
             packets: [(anonymous, &*startup.application()), (startup.shared(), "")]
                 .map(|(startup, name)| pools.hasher.hash_one((startup.packet(), name))),
+            identity: pools.identity(&place.pool.key.role, &place.pool.key.database),
             pools,
             era,
             definitions: 0,
@@ -114,8 +117,8 @@ impl Pooling {
     }
 
     /// A hash of what makes logins with the same packet differ.
-    const fn circumstances(&self, role: Role, cluster: &Cluster) -> u64 {
-        self.era ^ cluster.transport ^ role as u64
+    fn circumstances(&self, role: Role, cluster: &Cluster) -> u64 {
+        self.era ^ self.identity.load(Relaxed) ^ cluster.transport ^ role as u64
     }
 
     /// A connection that replaces one with other settings gets none, so that it serves every session from then on. As long as all
@@ -287,14 +290,12 @@ impl Driver {
             if self.session.client().output().is_empty() {
                 demand.idle = now.since(self.used);
             }
-            demand.recalls = place.expects_recall().then_some(Recall::Usual);
+            demand.recalls = self.role.recalls();
             demand.patience = place.patience();
             demand.is_rare = place.is_rarely_short();
             offer = self.session.offer(role, Some(demand));
-            match offer {
-                Offer::Now | Offer::AfterInspection => place.count_demand(),
-                Offer::Bound(Bond::Sequence) if pooling.bond.is_none() => place.count_pin_for_recall(),
-                _ => {}
+            if matches!(offer, Offer::Now | Offer::AfterInspection) {
+                place.count_demand();
             }
         }
         match offer {

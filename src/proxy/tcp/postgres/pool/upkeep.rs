@@ -1,7 +1,7 @@
 //! The task that looks after one pool: it closes connections that are idle, old or in the way, and asks for those that are missing.
 //!
-//! Connections stay warm after the pool's last client has left. They must not block `DROP DATABASE` or fill the server then, and
-//! no session is left to notice a change, so a pool without clients surveys the primary once a second.
+//! Connections stay warm after the pool's last client has left. They must not block `DROP DATABASE` or fill the server then, so
+//! a pool without clients surveys the primary once a second.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -89,8 +89,6 @@ pub(super) struct Upkeep {
     /// When it was last seen to have a session, and its count of joins then.
     used: (Moment, usize),
     window: Moment,
-    /// The value of [`Survey::logins`] under which its connections were opened.
-    logins: Option<String>,
 }
 
 impl Upkeep {
@@ -104,15 +102,12 @@ impl Upkeep {
             version: None,
             used: (now, 0),
             window: now,
-            logins: None,
         }
     }
 
     /// Runs for as long as the pool has a session or a connection.
     pub(super) async fn run(mut self) {
         let wheel = self.worker.tools.wheel.clone();
-        self.follow_snapshot();
-        self.logins = self.survey().await.map(|survey| survey.logins.clone());
         loop {
             self.follow_snapshot();
             self.note_use(wheel.now());
@@ -194,7 +189,7 @@ impl Upkeep {
     }
 
     /// The number of connections that stay in any case, and the time for which the others may be idle.
-    async fn kept(&mut self) -> (usize, Duration) {
+    async fn kept(&self) -> (usize, Duration) {
         const NONE: (usize, Duration) = (0, Duration::ZERO);
         let Some(Served {
             cluster,
@@ -215,10 +210,13 @@ impl Upkeep {
         let Some(survey) = self.survey().await else {
             return (limits.min_size.max(self.sessions()), Duration::ZERO);
         };
-        let is_outdated = self.logins.replace(survey.logins.clone()).as_ref() != Some(&survey.logins);
-        if is_outdated || survey.claimed_databases.contains(&self.pool.key.database) {
+        let key = &self.pool.key;
+        if survey.claimed_databases.contains(&key.database) {
             NONE
-        } else if survey.free_connections <= 2 * HEADROOM {
+        } else if survey.free_connections <= 2 * HEADROOM
+            || survey.full_databases.contains(&key.database)
+            || survey.full_roles.contains(&key.role)
+        {
             (limits.min_size, Duration::ZERO)
         } else {
             (limits.min_size, idle)

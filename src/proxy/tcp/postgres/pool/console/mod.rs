@@ -48,8 +48,9 @@ const NO_VERIFIER: Report = Report::fixed(
     "the proxy cannot read this role's password verifier from the primary",
     "Put the password in `postgres.users`, so that the console does not depend on the server.",
 );
+/// pgcli recognises a console by this code.
 const UNKNOWN_COMMAND: Report = Report::fixed(
-    "42601",
+    "08P01",
     "the console has no such command",
     "It is read-only, and has SHOW POOLS, STATS, STATS_TOTALS, STATS_AVERAGES, CLIENTS, SERVERS, DATABASES, LISTS, CONFIG and VERSION. \
      For PAUSE, RESUME, KILL and RELOAD, see the commands `bellwether leader`, `sessions` and `reload`.",
@@ -124,7 +125,7 @@ impl ConnectionCx {
                 let stored = cluster
                     .postgres_login_verifier(role, self.worker.tools.wheel.now())
                     .await;
-                Secret::Stored(stored.map_err(|_failure| (Reason::NoUpstream, NO_VERIFIER.into()))?)
+                Secret::Stored(stored.map_err(|_failure| (Reason::Unauthenticated, NO_VERIFIER.into()))?)
             }
         };
         match login::check(client, role, &secret).await {
