@@ -8,8 +8,8 @@ use std::hash::{BuildHasherDefault, Hasher};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::effects::{
-    CALLS, DEFINES, DERIVED, DIFFERS, Effects, FOLDS, HIDDEN, HIDES, READS_ANY, READS_SETTINGS, SERIAL, SETS,
-    SETS_ANY, SETS_LOCALLY, TIMED, TYPED, UNKNOWN, UNREADABLE, VOLATILE,
+    CALLS, DEFINES, DERIVED, DIFFERS, Effects, FOLDS, HIDDEN, HIDES, MISTYPED, READS_ANY, READS_SETTINGS,
+    SERIAL, SETS, SETS_ANY, SETS_LOCALLY, TIMED, TYPED, UNKNOWN, UNREADABLE, VOLATILE,
 };
 use crate::sql::{self, Name, Traits};
 
@@ -115,9 +115,18 @@ impl Catalog {
                     catalog.has_pinning_extension = true;
                     catalog.mark(kind, name, HIDDEN, 0);
                 }
-                _ if *nature == "typed" => {
+                _ if matches!(*nature, "typed" | "mistyped") => {
                     catalog.hidden ^= hash;
-                    catalog.mark(kind, name, TYPED, 0);
+                    catalog.mark(
+                        kind,
+                        name,
+                        if *nature == "typed" {
+                            TYPED
+                        } else {
+                            TYPED | MISTYPED
+                        },
+                        0,
+                    );
                 }
                 _ if *nature == "serial" => _ = catalog.mark(kind, name, SERIAL, 0),
                 _ => {

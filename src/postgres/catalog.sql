@@ -47,13 +47,13 @@ with temporary as (
         regexp_matches(regexp_replace(prosrc, '--[^\n]*|/\*([^*]|\*+[^*/])*\*+/', ' ', 'g'), '\mdeclare\M(.*?)\mbegin\M', 'gi') section,
         regexp_matches(';' || section[1], ';\s*(?:declare\s+)?(?:"[^"]+"|\w+)\s+(?:constant\s+)?(?:"([^"]+)"|(\w+))', 'gi') word
         join repeated on typname = coalesce(word[1], lower(word[2]))
-), ambiguous (proname, schemas) as (
-    -- That matters only if the types of one name differ.
-    select proname, schemas from declared join (
-        select typname, array_agg(typnamespace order by typnamespace) as schemas from types
-        where typname in (select typname from declared) group by 1
-        having count(distinct coalesce((select string_agg(concat_ws(' ', attnum, attname, atttypid, atttypmod), ' ' order by attnum)
-            from pg_attribute where attrelid = typrelid and attnum > 0), oid::text)) > 1) differing using (typname)
+), ambiguous (proname, schemas, hazard) as (
+    -- Types that are alike count too, because a migration can make them differ long before a catalog shows that.
+    select proname, schemas, hazard from declared join (
+        select typname, array_agg(typnamespace order by typnamespace) as schemas,
+            case count(distinct coalesce((select string_agg(concat_ws(' ', attnum, attname, atttypid, atttypmod), ' ' order by attnum)
+                from pg_attribute where attrelid = typrelid and attnum > 0), oid::text)) when 1 then 'typed' else 'mistyped' end as hazard
+        from types where typname in (select typname from declared) group by 1) layouts using (typname)
 )
 select 'known', '', '', string_agg(distinct name, ' ') from (
     select proname::text from pg_proc union all select word from pg_get_keywords()
@@ -80,10 +80,10 @@ from functions f left join pg_depend on (classid, objid, deptype) = ('pg_proc'::
     left join pg_extension e on e.oid = refobjid
 where provolatile = 'v' and not is_readable and (not is_compiled or (not is_trigger and extname is not null))
 -- The server compiles a function once for each trigger, so neither a tenant's own table nor its own copy of the function is affected.
-union all select distinct kind, proname::text, 'typed', md5(schemas::text) from ambiguous join (
+union all select distinct kind, proname::text, hazard, md5(schemas::text) from ambiguous join (
     select proname, kind, array_agg(pronamespace) as copies from functions where not is_trigger group by 1, 2) f using (proname)
 where not schemas <@ copies
-union all select distinct 'written', relname::text, 'typed', md5(schemas::text)
+union all select distinct 'written', relname::text, hazard, md5(schemas::text)
 from ambiguous join functions f using (proname) join pg_trigger on tgfoid = f.oid join relations r on r.oid = tgrelid
 where relname not in (select typname from repeated)
 union all select distinct 'written', relname::text, 'serial', '' from relations where oid in (

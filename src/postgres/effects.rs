@@ -77,12 +77,14 @@ pub(crate) const RESETS_MIDWAY: Effects = 1 << 37;
 pub(crate) const INSERTS: Effects = 1 << 38;
 /// Writes to a table whose defaults come from a sequence.
 pub(crate) const SERIAL: Effects = 1 << 39;
-/// Runs a PL/pgSQL function with a variable whose type differs between schemas. The server resolves it once for each process.
+/// Runs a PL/pgSQL function with a variable whose type exists in several schemas. The server resolves it once for each process.
 pub(crate) const TYPED: Effects = 1 << 40;
 /// Changes the search path, or the role that `$user` in it stands for.
 pub(crate) const REPATHS: Effects = 1 << 41;
 /// Does nothing but call `pg_cancel_backend` or `pg_terminate_backend`.
 pub(crate) const SIGNALS: Effects = 1 << 42;
+/// Is [`TYPED`], and those types are known to differ.
+pub(crate) const MISTYPED: Effects = 1 << 43;
 
 /// With both of these bits, a statement changes `currval` and `lastval`.
 pub(crate) const DRAWS: Effects = INSERTS | SERIAL;

@@ -159,8 +159,8 @@ impl PostgresTrouble {
                 "postgres_pool_logins",
                 format!("The pool of {subject} keeps reconnecting to {cluster}"),
                 "Replaces each connection that it cannot safely give to another session, which costs the server a login.",
-                "Look for PL/pgSQL functions that declare variables of a type which differs between \
-                 tenants' schemas, calls into `pinning_extensions`, changes to temp_buffers, and connection \
+                "Look for PL/pgSQL functions that declare variables of a type from the \
+                 tenant's own schema, calls into `pinning_extensions`, changes to temp_buffers, and connection \
                  options that only a login can apply. The server's log shows any reset that fails.".to_owned(),
             ),
             Self::PoolUnused => (

@@ -147,7 +147,7 @@ impl Traces {
         self.ran & (TEMPORARY | TRANSIENT) != 0
     }
 
-    /// True if another session may have resolved types on it before any catalog showed that they differ between schemas.
+    /// True if another session may have resolved types on it before any catalog showed that they exist in several schemas.
     pub(super) const fn may_have_unrecorded_types(&self, hidden: u64) -> bool {
         self.has_changed_hands && self.first_hidden != hidden
     }

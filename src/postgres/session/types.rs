@@ -4,7 +4,8 @@
 //! have different types of that name, the function then returns wrong data under another `search_path`. So a connection remembers
 //! the schemas under which it has run such a function, and a session with other schemas gets a new connection.
 //!
-//! Invariant: such a function never runs with types that another session has resolved in other schemas.
+//! Invariant: such a function never runs with types that another session has resolved in other schemas, unless they are alike and
+//! the session cannot change its connection.
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -15,7 +16,7 @@ use super::message::Status;
 use super::supply::Lack;
 use super::{Session, inspection};
 use crate::Report;
-use crate::effects::{BEGINS, DEFINES, Effects, HIDES, PARTS, REPATHS, SETS, SETS_ANY, TYPED};
+use crate::effects::{BEGINS, DEFINES, Effects, HIDES, MISTYPED, PARTS, REPATHS, SETS, SETS_ANY, TYPED};
 use crate::frame::Message;
 use crate::sql::Traits;
 
@@ -103,7 +104,7 @@ impl Session {
             };
             if link.has_foreign_types && schemas != link.backend.types() {
                 self.leave_if_possible(link)?;
-                if is_typed {
+                if traits.has(MISTYPED) {
                     return Err(Lack::Login(Report::FOREIGN_TYPES));
                 }
             }

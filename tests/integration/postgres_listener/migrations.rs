@@ -85,13 +85,17 @@ async fn a_function_never_has_the_types_of_another_tenant() {
             in_transaction.query("commit").await;
         }
     }
-    // Neither the same schemas nor types that are alike cost a login.
+    // The same schemas cost no login, and a transaction goes on with types that are alike.
     let twin = session(&proxy, &["set search_path = b, public"]).await;
     by_set.query("select balance()").await;
     let process = by_set.query(PROCESS).await;
     assert_eq!(twin.query("select balance()").await, "200");
-    assert_eq!(by_option.query("select harmless()").await, "1");
     assert_eq!(by_option.query(PROCESS).await, process);
+    twin.query("begin; set local search_path = a, public").await;
+    assert_eq!(twin.query("select harmless()").await, "1");
+    assert_eq!(twin.query(PROCESS).await, process);
+    twin.query("commit").await;
+    by_set.query("select balance()").await;
 
     // A transaction cannot change its connection.
     twin.query("begin; set local search_path = a, public").await;
@@ -141,12 +145,12 @@ async fn a_plain_insert_leaves_no_value_for_the_next_client() {
 }
 
 #[tokio::test]
-async fn a_session_leaves_its_connection_when_the_tenants_come_to_differ() {
+async fn a_tenant_has_its_own_types_right_after_they_have_come_to_differ() {
     let schema = "create schema a; create table a.prices as select 1::numeric(5, 0) as price;
         create schema b; create table b.prices (like a.prices); insert into b.prices values (1); set search_path = a;
         create function public.price() returns numeric language plpgsql
             as 'declare one prices%rowtype; begin select price into one.price from prices; return one.price; end'";
-    let (_primary, _replica, proxy) = pooled("pool: 1", schema).await;
+    let (primary, _replica, proxy) = pooled("pool: 1", schema).await;
     let (a, b) = (
         session(&proxy, &["set search_path = a, public"]).await,
         session(&proxy, &["set search_path = b, public"]).await,
@@ -155,12 +159,8 @@ async fn a_session_leaves_its_connection_when_the_tenants_come_to_differ() {
         [a.query("select price()").await, b.query("select price()").await],
         ["1"; 2]
     );
-    b.query("alter table prices alter price type numeric(7, 2); update prices set price = 1.49")
-        .await;
-    eventually_async("it has its own type", || async {
-        b.query("select price()").await == "1.49"
-    })
-    .await;
+    primary.sql("alter table b.prices alter price type numeric(7, 2); update b.prices set price = 1.49");
+    assert_eq!(b.query("select price()").await, "1.49");
 }
 
 #[tokio::test]

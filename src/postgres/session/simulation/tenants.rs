@@ -15,7 +15,7 @@ use crate::{Backend, Catalog, Conditions, Grant, Offer, Pool, Role, Session, Ste
 
 const CLIENTS: usize = 4;
 const FACTS: [[&str; 4]; 3] = [
-    ["function", "balance", "typed", ""],
+    ["function", "balance", "mistyped", ""],
     ["written", "t", "serial", ""],
     ["word", "sly", "code", ""],
 ];
@@ -173,8 +173,8 @@ fn first_difference(seed: u64, catalog: &Catalog, intruder: Option<&str>) -> Opt
         for sql in work {
             let style = rng.pick(&[Style::Simple, Style::Extended, Style::DescribedFirst, Style::Pdo]);
             let sql = sql.replace('#', &format!("client{index}"));
-            // The model's `DEALLOCATE` would come after the transaction has failed.
-            let style = if sql == "select lastval()" {
+            // Other styles would show that a lost last value has failed the transaction.
+            let style = if sql == "select lastval()" || sql == "rollback" {
                 Style::Simple
             } else {
                 style
