@@ -22,7 +22,9 @@ pub fn select(request: &Headers, stored: &Headers, length: Option<u64>) -> Selec
     if is_known(request, stored) {
         return Selection::NotModified;
     }
-    let refuses_ranges = (stored.get("accept-ranges")).is_some_and(|units| units == "none");
+    // A client cannot decode a part of a body that the service has compressed on the fly.
+    let refuses_ranges = stored.contains_key("content-encoding")
+        || (stored.get("accept-ranges")).is_some_and(|units| units == "none");
     match (request.get("range"), length) {
         (Some(range), Some(length @ 1..)) if !refuses_ranges && is_same_version(request, stored) => {
             // A server may ignore any range, and we do that with several or invalid ones.

@@ -79,7 +79,8 @@ impl Entry {
     /// Gives a request the condition under which the service may answer with 304. False if there is none.
     ///
     /// A date cannot tell two versions within one second apart, which matters if the response is from that very second. It also
-    /// says nothing about a replication position, because a lagging replica has no later version either.
+    /// says nothing about a replication position, because a lagging replica has no later version either. Nor does it reveal
+    /// a rollback to an older file, so it is only used if the service itself has asked for caching by stating a lifetime.
     pub fn add_validator(&self, request: &mut Headers) -> bool {
         if self.status != StatusCode::OK {
             return false;
@@ -90,7 +91,9 @@ impl Entry {
         }
         let dates =
             date::in_header(&self.headers, "last-modified").zip(date::in_header(&self.headers, "date"));
-        let is_reliable = self.provenance.is_none() && dates.is_some_and(|(modified, sent)| modified < sent);
+        let is_reliable = self.provenance.is_none()
+            && self.terms.freshness.lifetime.is_some()
+            && dates.is_some_and(|(modified, sent)| modified < sent);
         if is_reliable && let Some(modified) = self.headers.get(header::LAST_MODIFIED) {
             request.insert(header::IF_MODIFIED_SINCE, modified);
         }

@@ -39,6 +39,6 @@ pub use self::{
     request::{Audience, RequestKind, Wishes, names_credentials},
     response::{Exchange, Terms, is_lasting, judge, merge_not_modified},
     status::{CacheStatus, Forwarded},
-    store::{Flight, Intent, Leading, Progress, Store, Ticket, Turn},
+    store::{Flight, Intent, Leading, Progress, Store, Ticket, Trial, Turn},
     vary::Selecting,
 };

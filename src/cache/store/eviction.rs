@@ -70,7 +70,7 @@ impl Shard {
         hand.clear();
         hand.extend_from_slice(key);
         let node = self.nodes.get_mut(&*hand)?;
-        let is_fetching = node.lanes.iter().any(|lane| matches!(lane, Lane::Fetching(_)));
+        let is_fetching = node.lanes.iter().any(|lane| matches!(lane, Lane::Fetching(..)));
         let is_in_use = is_fetching || Arc::strong_count(&node.generation) > 1;
         let is_due = (node.uses == 0 || is_urgent) && !is_in_use;
         node.uses = node.uses.saturating_sub(1);

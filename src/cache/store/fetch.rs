@@ -1,10 +1,12 @@
 //! Request coalescing: who fetches a response, and who waits for it.
 //!
 //! ```text
-//!  Untried ──▶ Fetching ──▶ Open        its response could be shared, or there was none
+//!  Untried ──▶ Fetching ──▶ Open        its response could be shared
 //!               ▲    │  ◀───┘
 //!               │    └────▶ Unshared    requests no longer wait, until one of their responses can be shared
 //! ```
+//!
+//! A fetch that ends without a response leaves the lane as it has found it.
 //!
 //! Invariant: no request waits for a fetch that has ended, because dropping its [`Ticket`] wakes them.
 
@@ -25,16 +27,21 @@ use crate::vary::Selecting;
 pub(super) enum Lane {
     Untried,
     Open,
-    Fetching(Flight),
+    /// The flag is true if no response has shown yet that the URL can be shared.
+    Fetching(Flight, bool),
     Unshared,
 }
 
 impl Lane {
     /// Keeps further requests from waiting for a response that may be outdated.
     pub(super) fn abandon_fetch(&mut self) {
-        if let Self::Fetching(_) = self {
-            *self = Self::Open;
+        if let Self::Fetching(_, is_trial) = *self {
+            *self = Self::before_fetch(is_trial);
         }
+    }
+
+    const fn before_fetch(is_trial: bool) -> Self {
+        if is_trial { Self::Untried } else { Self::Open }
     }
 }
 
@@ -62,6 +69,19 @@ impl Flight {
             .wait_for(|progress| !matches!(progress, Progress::Running))
             .await;
         outcome.map_or(Progress::Abandoned, |progress| progress.clone())
+    }
+}
+
+/// A fetch for a URL that has not had a shareable response yet. It may be a slow page, but also a long poll.
+#[doc(hidden)]
+#[derive(Debug)]
+pub struct Trial(watch::Sender<Progress>);
+
+impl Trial {
+    #[must_use]
+    pub fn has_waiters(&self) -> bool {
+        // One receiver belongs to the lane.
+        self.0.receiver_count() > 1
     }
 }
 
@@ -106,6 +126,7 @@ pub struct Ticket {
     limit: u64,
     /// Set while other requests may wait for it.
     progress: Option<watch::Sender<Progress>>,
+    is_trial: bool,
 }
 
 impl Store {
@@ -124,7 +145,7 @@ impl Store {
         let Some((generation, variant)) = base else {
             return Turn::NoRoom;
         };
-        let mut progress = None;
+        let (mut progress, mut is_trial) = (None, false);
         let instead = self.with_node(key, variant.as_ref().unwrap_or(&key.bytes), limit, |node| {
             // The second case is a response with `Vary` that was stored between the two locks.
             if node.entry.as_ref().map(Arc::as_ptr) != intent.found.map(Arc::as_ptr) || node.vary.is_some() {
@@ -132,13 +153,16 @@ impl Store {
             }
             let lane = &mut node.lanes[intent.audience as usize];
             match lane {
-                Lane::Fetching(flight) if intent.may_wait => return Some(Turn::Wait(flight.clone())),
+                Lane::Fetching(flight, _) if intent.may_wait => return Some(Turn::Wait(flight.clone())),
                 Lane::Untried if intent.leading == Leading::IfKnownCacheable => {}
                 _ if intent.leading == Leading::Never => {}
-                Lane::Fetching(_) | Lane::Unshared => {}
+                Lane::Fetching(..) | Lane::Unshared => {}
                 Lane::Untried | Lane::Open => {
                     let (sender, receiver) = watch::channel(Progress::Running);
-                    *lane = Lane::Fetching(Flight(receiver));
+                    // A public response counts for both audiences.
+                    is_trial = matches!(lane, Lane::Untried)
+                        && !intent.found.is_some_and(|entry| entry.terms.is_public);
+                    *lane = Lane::Fetching(Flight(receiver), is_trial);
                     progress = Some(sender);
                 }
             }
@@ -155,6 +179,7 @@ impl Store {
                 audience: intent.audience,
                 limit,
                 progress,
+                is_trial,
             }),
         }
     }
@@ -192,6 +217,17 @@ impl Ticket {
         self.progress.is_some()
     }
 
+    /// None unless it leads, and nothing shows yet that its response can be shared.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn trial(&self) -> Option<Trial> {
+        self.progress
+            .as_ref()
+            .filter(|_| self.is_trial)
+            .cloned()
+            .map(Trial)
+    }
+
     /// Lets the waiting requests, and those that come later, read a response whose body is still arriving.
     pub fn share(&mut self, entry: &Arc<Entry>) {
         if self.leads() && self.variant.is_none() && entry.terms.vary.is_some() {
@@ -221,7 +257,7 @@ impl Ticket {
             .entry(key.as_slice().into())
             .or_insert_with(|| Node::new(charge));
         let lane = &mut node.lanes[self.audience as usize];
-        if !matches!(lane, Lane::Fetching(_)) {
+        if !matches!(lane, Lane::Fetching(..)) {
             *lane = own;
         }
         self.variant = Some(key.as_slice().into());
@@ -237,7 +273,7 @@ impl Ticket {
         key
     }
 
-    /// Ends the waiting without a response. The lane is left open, so the next request leads a new fetch.
+    /// Ends the waiting without a response. The next request leads a new fetch.
     pub fn release(&mut self, outcome: Progress) {
         self.settle(None, outcome);
     }
@@ -311,7 +347,7 @@ impl Ticket {
         };
         node.uses = node.uses.max(1);
         let own = &mut node.lanes[self.audience as usize];
-        if !matches!(own, Lane::Fetching(_)) {
+        if !matches!(own, Lane::Fetching(..)) {
             *own = lane;
         }
         // Responses can overtake each other.
@@ -336,9 +372,9 @@ impl Ticket {
         if let Some(node) = shard.nodes.get_mut(self.lane_key()) {
             let lane = &mut node.lanes[self.audience as usize];
             match (&*lane, next) {
-                (Lane::Fetching(Flight(flight)), next) => {
+                (Lane::Fetching(Flight(flight), is_trial), next) => {
                     if own.is_some_and(|own| own.same_channel(flight)) {
-                        *lane = next.unwrap_or(Lane::Open);
+                        *lane = next.unwrap_or(Lane::before_fetch(*is_trial));
                     }
                 }
                 (_, Some(next)) => *lane = next,

@@ -20,7 +20,7 @@ use bellwether_telemetry::{CacheUsage, NotStored};
 use parking_lot::Mutex;
 
 use self::fetch::Lane;
-pub use self::fetch::{Flight, Intent, Leading, Progress, Ticket, Turn};
+pub use self::fetch::{Flight, Intent, Leading, Progress, Ticket, Trial, Turn};
 use crate::entry::Entry;
 use crate::key::{END, Key, KeyBytes, KeyParts};
 use crate::memory::{Charge, Memory, with_overhead};

@@ -4,6 +4,7 @@
 //! with it and gives it back with the response head. A response that cannot be shared therefore goes on exactly as it would on a
 //! route without a cache.
 
+use std::future::pending;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +36,10 @@ use crate::request::view::ConnectionView;
 
 /// The longest time for which a fetch goes on without its client, which matters on a route without a timeout.
 const WITHOUT_CLIENT: Duration = Duration::from_secs(60);
+
+/// How long requests wait for the head of a response if its URL has never had a shareable one. A long poll would otherwise keep
+/// all other clients away from the service until it ends.
+const TRIAL: Duration = Duration::from_secs(5);
 
 pub(super) struct Fetch {
     cluster: ClusterId,
@@ -141,11 +146,19 @@ impl Fetch {
         let stand_in = cx.for_background();
         let mut own = Box::new(std::mem::replace(cx, stand_in));
         let (mut sender, receiver) = oneshot::channel();
+        let trial = self.ticket.as_ref().and_then(Ticket::trial);
         tokio::task::spawn_local(async move {
             let wheel = own.worker.tools.wheel.clone();
+            let began = wheel.now();
             let without_client = async {
                 sender.closed().await;
-                wheel.sleep_until(wheel.now().plus(WITHOUT_CLIENT)).await;
+                let until = match trial {
+                    None => wheel.now().plus(WITHOUT_CLIENT),
+                    Some(trial) if trial.has_waiters() => began.plus(TRIAL),
+                    // The service has to learn that the client has left, or it may hand a message to nobody.
+                    Some(_) => return,
+                };
+                wheel.sleep_until(until).await;
             };
             let request = request.borrow();
             let fetched = tokio::select! {
@@ -205,8 +218,19 @@ impl Fetch {
         if let Some(edge) = &mut cx.edge {
             edge.cache.notes = Some(Box::default());
         }
-        let forwarded =
-            attempts::attempts(request, cx, &Target::Cluster(self.cluster), &mut self.outgoing).await;
+        let (wheel, target) = (cx.worker.tools.wheel.clone(), Target::Cluster(self.cluster));
+        let end_trial = async {
+            if let Some(ticket) = self.ticket.as_mut().filter(|ticket| ticket.trial().is_some()) {
+                wheel.sleep_until(requested.plus(TRIAL)).await;
+                ticket.stop_coalescing();
+            }
+            pending().await
+        };
+        let forwarded = tokio::select! {
+            biased;
+            forwarded = attempts::attempts(request, cx, &target, &mut self.outgoing) => forwarded,
+            never = end_trial => never,
+        };
         let notes = cx.edge.as_mut().and_then(|edge| edge.cache.notes.take());
         let notes = notes.map(|notes| notes.into_inner()).unwrap_or_default();
         let forwarded = match forwarded {

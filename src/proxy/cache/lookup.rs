@@ -7,7 +7,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bellwether_cache::{
-    Audience, CacheStatus, Entry, Key, Selecting, Settings, Store, Wishes, names_credentials,
+    Audience, CacheStatus, Entry, Key, RequestKind, Selecting, Settings, Store, Wishes, names_credentials,
 };
 use bellwether_cluster::Cluster;
 use bellwether_core::group::{CapPreference, ConsistencyLevel, Operation};
@@ -147,6 +147,16 @@ impl<'a> Lookup<'a> {
 
     pub(super) const fn settings(&self) -> &Settings {
         &self.rules.settings
+    }
+
+    /// True if the request has a range and the stored response is compressed. Only the service knows whether such a range counts
+    /// the bytes before or after compression.
+    #[inline]
+    pub(super) fn wants_part_of_compressed(&self, cx: &RequestCx, headers: &Headers) -> bool {
+        self.wishes.kind == RequestKind::Conditional
+            && headers.contains_key(header::RANGE)
+            && (self.store.find(&self.key, &selecting(cx, headers)))
+                .is_some_and(|entry| entry.headers.contains_key(header::CONTENT_ENCODING))
     }
 
     /// The response to the usual hit, which needs no waiting: a fresh entry from a cluster without a leader.

@@ -79,6 +79,9 @@ pub(crate) async fn forward(
     let Some(lookup) = Lookup::new(request, cx, rules, cluster, headers) else {
         return Box::pin(bypass(request, cx, cluster, headers)).await;
     };
+    if lookup.wants_part_of_compressed(cx, headers) {
+        return Box::pin(bypass(request, cx, cluster, headers)).await;
+    }
     cx.upstream.cluster = Some(cluster);
     match lookup.plain_hit(cx, headers) {
         Some(response) => Ok(ClientResponse::Cached(response)),

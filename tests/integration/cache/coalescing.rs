@@ -163,3 +163,51 @@ async fn a_body_that_breaks_off_is_neither_stored_nor_passed_off_as_whole() {
         assert_eq!(proxy.metrics().await.sum("bellwether_cache_responses", &[]), 0.0);
     }
 }
+
+#[tokio::test]
+async fn a_long_poll_ends_with_its_client_unless_its_url_has_been_shared() {
+    let (closed, seen) = watch::channel(0);
+    let app = Upstream::each(move |mut peer| {
+        let closed = closed.clone();
+        async move {
+            while let Ok(Some(request)) = peer.request().await {
+                if !request.fields.has("x-hang") {
+                    peer.answer(&request, 200, FRESH, b"page").await?;
+                }
+            }
+            closed.send_modify(|count| *count += 1);
+            Ok(())
+        }
+    });
+    let proxy = proxy(&config("cache: true, timeout: off", &app)).await;
+    // The first poll has had no response, so it must not make the URL look shareable to the second.
+    for polls in 1..=2 {
+        let client = crowd(&proxy, &["x-hang: 1\r\n"], 1).await;
+        eventually("the service has the poll", || app.requests() == polls).await;
+        drop(client);
+        eventually("the service sees the client leave", || *seen.borrow() == polls).await;
+    }
+
+    get(&proxy, "/", "").await;
+    let client = crowd(&proxy, &["x-hang: 1\r\ncache-control: no-cache\r\n"], 1).await;
+    eventually("the service has the reload", || app.requests() == 4).await;
+    drop(client);
+    eventually_async("the client has left", || async {
+        proxy.admin_get("/api/v1").await.json()["connections"] == 0
+    })
+    .await;
+    assert_eq!(proxy.admin_get("/api/v1").await.json()["requests_in_flight"], 1);
+    assert_eq!(*seen.borrow(), 2);
+}
+
+#[tokio::test]
+async fn a_long_poll_keeps_the_others_from_the_service_only_for_a_while() {
+    let (app, gate) = gated("", "HTTP/1.1 200 OK\r\ncontent-length: 5\r\n\r\nevent");
+    let proxy = proxy(&config("cache: true", &app)).await;
+    let clients = crowd(&proxy, &[""; 3], 3).await;
+    eventually("the service has all polls", || app.requests() == 3).await;
+    gate.send_replace(true);
+    for mut client in clients {
+        assert_eq!(client.answer().await.text(), "event");
+    }
+}

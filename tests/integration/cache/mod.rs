@@ -187,3 +187,44 @@ async fn entries_survive_a_reload_unless_it_changes_what_is_sent_or_where() {
         assert!(is_hit(&get(&proxy, "/", "").await));
     }
 }
+
+#[tokio::test]
+async fn the_service_answers_a_range_of_a_response_that_it_has_compressed() {
+    let app = service(|request| match request.fields.has("range") {
+        true => (206, "content-range: bytes 1-2/4\r\n".to_owned(), "ag".to_owned()),
+        false => (
+            200,
+            format!("{FRESH}content-encoding: br\r\n"),
+            "packed".to_owned(),
+        ),
+    });
+    let proxy = proxy(&config("cache: true", &app)).await;
+    get(&proxy, "/", "accept-encoding: br\r\n").await;
+    let part = get(&proxy, "/", "accept-encoding: br\r\nrange: bytes=1-2\r\n").await;
+    assert_eq!((part.status, &*part.text()), (206, "ag"));
+    assert!(is_hit(&get(&proxy, "/", "accept-encoding: br\r\n").await));
+}
+
+#[tokio::test]
+async fn a_date_revalidates_only_a_response_that_states_a_lifetime() {
+    let app = service(|request| {
+        let mut fields = "last-modified: Sun, 09 Sep 2001 01:46:40 GMT\r\n".to_owned();
+        if request.target == "/stated" {
+            fields += "cache-control: max-age=0\r\n";
+        }
+        match request.fields.has("if-modified-since") {
+            true => (304, fields, String::new()),
+            false => (200, fields, "page".to_owned()),
+        }
+    });
+    let proxy = proxy(&config("cache: { stale_if_error: 1h }", &app)).await;
+    for (target, is_revalidated) in [("/stated", true), ("/silent", false)] {
+        get(&proxy, target, "").await;
+        let again = get(&proxy, target, "").await;
+        assert_eq!(
+            cache_status(&again).contains("fwd-status=304"),
+            is_revalidated,
+            "{again:?}"
+        );
+    }
+}
