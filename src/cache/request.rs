@@ -99,6 +99,10 @@ pub fn names_credentials(line: &HeaderLine<'_>) -> bool {
     if line.kind.any(HeaderFlags::HOST.or(HeaderFlags::OURS)) || is_usual(line) {
         return false;
     }
+    // Other headers with the word `client` give an address or a version.
+    if line.is("x-client-id") || line.is("client-id") {
+        return true;
+    }
     line.name.split(|byte| !byte.is_ascii_alphabetic()).any(|word| {
         let is = |part: Option<&[u8]>, known: &str| {
             part.is_some_and(|part| part.eq_ignore_ascii_case(known.as_bytes()))

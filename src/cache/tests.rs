@@ -138,7 +138,7 @@ fn a_response_to_credentials_is_stored_only_if_it_says_so() {
 fn api_keys_and_identities_count_as_credentials() {
     let is_credentials =
         |name: &str| names_credentials(&headers(&format!("{name}: x")).lines().next().unwrap());
-    let named = "cookie authorization x-api-key apikey x_auth_token private-token remote-user x-forwarded-email \
+    let named = "cookie authorization x-client-id x-api-key apikey x_auth_token private-token remote-user x-forwarded-email \
         x-forwarded-client-cert x-csrftoken x-ms-client-principal ocp-apim-subscription-key";
     assert_eq!(named.split(' ').find(|name| !is_credentials(name)), None);
     let usual =

@@ -176,6 +176,15 @@ impl Catalog {
         self.hidden ^ if self.has_login_defaults { self.logins } else { 0 }
     }
 
+    /// True if any of its functions may change a setting for the rest of a session.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn changes_settings(&self) -> bool {
+        self.names
+            .values()
+            .any(|marks| (marks.called | marks.anywhere) & SETS != 0)
+    }
+
     /// Changes when a login would get other defaults from its role or database.
     pub(crate) const fn logins(&self) -> u64 {
         self.logins

@@ -214,10 +214,13 @@ impl SharedCatalog {
         result
     }
 
-    /// Publishes the functions of a large database ahead of its first catalog. Sessions then know which settings to look for, and can
+    /// Publishes the functions of a large database ahead of its first catalog. If those leave nothing behind, sessions can
     /// share connections as they do while any catalog is outdated, rather than each keeping one.
     async fn preview(&self, connection: &PostgresConnection, wheel: &Wheel) {
-        if let Ok(Some(functions)) = connection.functions_if_large(self.pinning.clone()).await {
+        // A session would lose a setting that one of them makes for a trigger or a view.
+        if let Ok(Some(functions)) = connection.functions_if_large(self.pinning.clone()).await
+            && !functions.changes_settings()
+        {
             self.loaded.store(Arc::new(LoadedCatalog {
                 catalog: Arc::new(functions),
                 is_preview: true,

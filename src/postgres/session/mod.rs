@@ -298,6 +298,12 @@ impl Session {
         self.starts_asynchronous = true;
     }
 
+    /// Takes note that new connections get other defaults than it has, so that it has to take its settings along.
+    #[doc(hidden)]
+    pub const fn keep_old_defaults(&mut self) {
+        self.state.has_old_defaults = true;
+    }
+
     /// Allows one more inspection that no read needs, or that is costly. To be called every few seconds.
     pub const fn earn_inspection(&mut self) {
         self.state.earn();

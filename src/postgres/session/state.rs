@@ -68,7 +68,7 @@ pub(super) struct SessionState {
     /// The client has set something since its login or its last `DISCARD ALL`.
     pub(super) has_set: bool,
     /// A new login would get other defaults from its role or database.
-    has_old_defaults: bool,
+    pub(super) has_old_defaults: bool,
     pub(super) login: LoginSettings,
     spent: u8,
     /// What `lastval` gave at the last inspection in a pause, and whether it may have changed since.

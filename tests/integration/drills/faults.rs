@@ -191,6 +191,10 @@ async fn postgres_sessions_wait_for_a_failed_primary_and_write_once() {
         .await;
         let session = postgres_listener::Client::new(proxy.web()).await;
         assert_eq!(session.query("select 1").await, "1");
+        eventually_async("the catalog has shown that it can move", || async {
+            proxy.admin_get("/api/v1/sessions").await.json()["sessions"][0]["bond"].is_null()
+        })
+        .await;
 
         order(&proxy, primary.address(), "fail").await;
         // No statement is running, so only the proxy's own connection to the database can notice.

@@ -90,8 +90,8 @@ async fn a_crash_ends_only_sessions_that_lose_something() {
 
 #[tokio::test]
 async fn a_crash_repeats_a_read_but_no_write() {
-    // Only the catalog shows that a statement is a read, and this waits for it.
-    let (mut primary, replica, proxy) = super::pool::pooled("", "").await;
+    let (mut primary, replica) = pair(None, "").await;
+    let proxy = proxy(&config([&primary, &replica], "")).await;
     let (reader, writer) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
     let holder = super::Client::new(primary.address()).await;
     holder.query("begin; lock t").await;

@@ -164,22 +164,38 @@ async fn a_tenant_has_its_own_types_right_after_they_have_come_to_differ() {
 }
 
 #[tokio::test]
-async fn a_setting_from_a_function_survives_the_two_loads_of_a_large_catalog() {
+async fn a_setting_from_a_trigger_survives_the_first_load_of_a_large_catalog() {
     let (primary, _replica, proxy) = pooled("pool: 1", "").await;
     primary.sql("create database large");
     let owner = Client::to(primary.address(), "large").await;
     let setup = "do $$ begin for n in 1..4500 loop execute format('create type t%s as ()', n); end loop; end $$;
-        create function enter() returns text language sql as $$ select set_config('app.tenant', 'a', false) $$";
+        create function enter() returns trigger language plpgsql as $$ begin set app.tenant = 'a'; return new; end $$;
+        create table entries (); create trigger enters before insert on entries execute function enter()";
     assert_eq!(owner.query(setup).await, "");
     let (one, other) = (
         Client::to(proxy.web(), "large").await,
         Client::to(proxy.web(), "large").await,
     );
-    assert_eq!(one.query("select enter()").await, "a");
+    assert_eq!(one.query("insert into entries default values").await, "");
     eventually_async("they share", || async {
         one.query(PROCESS).await == other.query(PROCESS).await
     })
     .await;
     assert_ne!(other.query("show app.tenant").await, "a");
     assert_eq!(one.query("show app.tenant").await, "a");
+}
+
+#[tokio::test]
+async fn an_open_session_writes_where_it_reads_after_its_role_has_got_another_search_path() {
+    let schema = "create schema a; create schema b; alter role plain set search_path = a";
+    let (primary, _replica, proxy) = pooled(&format!("pool: 1, {FRESH}"), schema).await;
+    let open = session(&proxy, &[]).await;
+    reach_replica(&proxy, &open).await;
+    primary.sql("alter role plain set search_path = b");
+    eventually_async("new sessions get it", || async {
+        let found = session(&proxy, &[]).await.query("show search_path").await;
+        assert_eq!(open.query("show search_path").await, "a");
+        found == "b"
+    })
+    .await;
 }

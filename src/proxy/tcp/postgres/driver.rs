@@ -473,6 +473,9 @@ impl Driver {
         conditions.is_held = self.is_held() || self.cluster.holds_transactions();
         if let Some(pooling) = &mut self.pooling {
             pooling.era = loaded.catalog.era();
+            if pooling.notices_new_defaults() {
+                self.session.keep_old_defaults();
+            }
             conditions.now = self.timer.wheel().recent().since(Moment::ZERO);
             conditions.looked_up = loaded.looked_up();
             conditions.has_caught_up = loaded.includes(pooling.definitions, self.timer.wheel().recent());

@@ -292,6 +292,12 @@ impl ConnectionCx {
                 self.note_written_password(cluster, None);
                 cluster.set_postgres_trouble(PostgresTrouble::Password, &startup.user(), None);
             }
+            // A session without a pool is inspected only rarely, so a statement that no catalog has judged would tie it to its server.
+            if self.pool_settings().is_none() {
+                let (catalog, wheel) = (self.catalog(cluster), &self.worker.tools.wheel);
+                catalog.refresh(cluster, wheel);
+                _ = timeout(Duration::from_secs(1), catalog.settled(wheel.now())).await;
+            }
         }
         // The session finds out if the client has left.
         _ = client.send(&[AUTHENTICATION_OK, &said].concat()).await;

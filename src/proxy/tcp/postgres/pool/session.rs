@@ -53,6 +53,8 @@ pub(in super::super) struct Pooling {
     pub(in super::super) era: u64,
     /// See [`Pools::identity`].
     identity: Arc<AtomicU64>,
+    /// Its value when the session has last looked.
+    seen_identity: u64,
     wait: Duration,
     waits_since: Option<Moment>,
     unreachable_since: Option<Moment>,
@@ -80,10 +82,12 @@ pub(in super::super) enum Turn {
 impl Pooling {
     pub(in super::super) fn new(cx: &ConnectionCx, place: &Place, startup: &Startup, era: u64) -> Box<Self> {
         let (pools, anonymous) = (Arc::clone(&place.pools), startup.anonymous());
+        let identity = pools.identity(&place.pool.key.role, &place.pool.key.database);
         Box::new(Self {
             packets: [(anonymous, &*startup.application()), (startup.shared(), "")]
                 .map(|(startup, name)| pools.hasher.hash_one((startup.packet(), name))),
-            identity: pools.identity(&place.pool.key.role, &place.pool.key.database),
+            seen_identity: identity.load(Relaxed),
+            identity,
             pools,
             era,
             definitions: 0,
@@ -114,6 +118,12 @@ impl Pooling {
         pooled
             .kind
             .get_or_insert((packet, packet ^ self.circumstances(role, cluster)));
+    }
+
+    /// True once after a later login has found other defaults than this session has.
+    pub(in super::super) fn notices_new_defaults(&mut self) -> bool {
+        let identity = self.identity.load(Relaxed);
+        std::mem::replace(&mut self.seen_identity, identity) != identity
     }
 
     /// A hash of what makes logins with the same packet differ.
@@ -304,7 +314,7 @@ impl Driver {
             Offer::Bound(_) if place.is_wanted(task) => place.step_outside(),
             _ => {}
         }
-        if offer == Offer::Bound(Bond::Unknown)
+        if matches!(offer, Offer::IfWanted | Offer::Bound(Bond::Unknown))
             && self.session.awaits_catalog()
             && !self.catalog.get(now).0.has_failed()
         {

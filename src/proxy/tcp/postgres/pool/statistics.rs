@@ -76,9 +76,12 @@ impl Statistics {
     }
 }
 
-/// By listener and database. Totals outlast their pools, so that they do not begin anew after each quiet hour.
+/// A listener and a database.
+type Key = (Arc<str>, String);
+
+/// Totals outlast their pools, so that they do not begin anew after each quiet hour.
 #[derive(Default)]
-pub(super) struct AllStatistics(Mutex<BTreeMap<(Arc<str>, String), Arc<Statistics>>>);
+pub(super) struct AllStatistics(Mutex<BTreeMap<Key, Arc<Statistics>>>);
 
 impl AllStatistics {
     pub(super) fn of(&self, listener: &Arc<str>, database: &str, now: Moment) -> Arc<Statistics> {

@@ -177,7 +177,7 @@ impl ConnectionCx {
                     table.write(out);
                 }
                 ["set", name, _, ..] if IGNORED_SETTINGS.contains(&name) => {
-                    frame::write(out, b'C', &[b"SET\0"])
+                    frame::write(out, b'C', &[b"SET\0"]);
                 }
                 _ => {
                     UNKNOWN_COMMAND.write_error(out);
