@@ -100,6 +100,23 @@ def a_policy_allows_names_wildcards_ports_and_blocks(client: Pod, hosts: Pod) ->
 
 
 @scenario
+def a_forward_proxy_is_judged_as_itself(client: Pod, hosts: Pod) -> None:
+    mesh = outside(client, hosts, "{ name: shop, allow: [pay.example, mail.example] }")
+    # The first of these ports is parsed as HTTP, and the second is not.
+    for port in (80, API):
+        for host in ("mail.example", "unknown.example"):
+            status, body = client.get((PAY, port), f"http://{host}/", host)
+            assert status == 200 and json.loads(body)[0] == PAY, body
+    mesh.switch(client, "permissive", keys="egress: [{ name: shop, deny: [pay.example] }]")
+    assert client.get((PAY, 80), "http://mail.example/", "mail.example")[0] == 403
+    for port in (80, API):
+        request = b"CONNECT mail.example:443 HTTP/1.1\r\nhost: mail.example:443\r\n\r\n"
+        with contextlib.suppress(ConnectionResetError), client.connect((PAY, port)) as connection:
+            connection.sendall(request)
+            assert b" 403 " in connection.recv(100)
+
+
+@scenario
 def an_audit_only_reports_and_enforcing_ends_open_connections(client: Pod, hosts: Pod) -> None:
     mesh = outside(client, hosts, "{ name: shop, mode: audit, allow: [pay.example] }")
     assert reached(client, MAIL, "mail.example") == {MAIL} and reached(client, PAY, "pay.example") == {PAY}

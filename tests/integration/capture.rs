@@ -116,6 +116,7 @@ mod egress {
     scenarios! {
         a_policy_allows_names_wildcards_ports_and_blocks,
         an_audit_only_reports_and_enforcing_ends_open_connections,
+        a_forward_proxy_is_judged_as_itself,
         a_late_name_is_judged_before_it_is_passed_on,
         an_allowed_host_gets_the_timeout_and_the_breaker_of_its_route,
         outgoing_calls_have_their_own_series_and_their_own_findings,

@@ -56,6 +56,7 @@ fn of_request(bytes: &[u8]) -> Opening {
             _ if index == 0 && !line.ends_with(b" HTTP/1.1") && !line.ends_with(b" HTTP/1.0") => {
                 return Opening::Other(None);
             }
+            _ if index == 0 && is_for_proxy(line) => return Opening::Http(None),
             _ if line.is_empty() => return Opening::Http(None),
             Some((name, value)) if name.eq_ignore_ascii_case(b"host:") => {
                 return Opening::Http(name_in_authority(value.trim_ascii()));
@@ -67,6 +68,12 @@ fn of_request(bytes: &[u8]) -> Opening {
         true => Opening::Incomplete,
         false => Opening::Other(None),
     }
+}
+
+/// A request to a forward proxy has a host in its first line. That host is not the one to which the client has connected.
+fn is_for_proxy(request_line: &[u8]) -> bool {
+    let target = request_line.split(|byte| *byte == b' ').nth(1);
+    !matches!(target, Some([b'/', ..] | b"*"))
 }
 
 /// The name in the value of `Host`; none if that is an address.
@@ -103,6 +110,22 @@ mod tests {
         );
         assert_eq!(Opening::of(b"GET key\r\n"), Opening::Other(None));
         assert_eq!(Opening::of(b"?"), Opening::Other(None));
+    }
+
+    #[test]
+    fn a_forward_proxy_is_not_named_after_the_host_behind_it() {
+        for (start, name) in [
+            ("CONNECT a.example:443", None),
+            ("GET http://a.example/", None),
+            ("GET /?to=http://b.example/", Some("a.example")),
+            ("OPTIONS *", Some("a.example")),
+        ] {
+            let request = format!("{start} HTTP/1.1\r\nhost: a.example\r\n\r\n");
+            assert_eq!(
+                Opening::of(request.as_bytes()),
+                Opening::Http(name.map(Box::from))
+            );
+        }
     }
 
     #[test]

@@ -14,6 +14,7 @@ use bellwether_net::PeerInfo;
 use bellwether_snapshot::mesh::{Clearance, DirectCall};
 use bellwether_telemetry::calls::{CallFailure, CallMetrics, WaitEnd};
 use bellwether_wire::{Inbound, LocalFuture, Reply};
+use http::Version;
 
 use super::opening::name_in_authority;
 use crate::Worker;
@@ -62,10 +63,11 @@ pub(crate) fn serve(
     })
 }
 
-/// The host by which the request will be routed.
+/// The host that the client takes its server for. Empty in a request to a forward proxy, which names only the host behind it.
 fn authority(inbound: &Inbound) -> &[u8] {
     let request = &inbound.request;
     match request.uri.authority() {
+        Some(_) if request.version < Version::HTTP_2 || request.uri.scheme().is_none() => &[],
         Some(authority) => authority.as_str().as_bytes(),
         None => (request.headers.of_kind(HeaderFlags::HOST).next()).map_or(&[], |value| value.as_bytes()),
     }
