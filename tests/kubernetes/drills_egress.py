@@ -94,13 +94,19 @@ def three_incidents(lab: MeshLab) -> None:
             lab.check("and still do when 30 s have passed", names(cause), check("market") + browser.text("body"))
             print(run("bellwether-gateway edges -n market --history"), flush=True)
             browser.resize(1120, "light")
+            clipped = browser.run("(table => table.scrollWidth - table.clientWidth)(document.getElementById('history'))")
+            lab.equal("no column of the history is clipped", clipped, 0)
             (ROOT / "target/page").mkdir(parents=True, exist_ok=True)
             browser.screenshot(ROOT / f"target/page/graph-{role}.png")
         lab.becomes("both are quiet after the repair", is_well)
 
-    history = json.loads(run("bellwether-gateway edges -n market --history --json"))["traffic"]["history"]
-    has_both = {edge["to"] for edge in history if {point["failing"] for point in edge["points"]} == {False, True}}
-    lab.equal("the history has the good and the bad times of each edge", has_both, {to for _, to in edges})
+    def has_both() -> set[str]:
+        time.sleep(1)
+        history = json.loads(run("bellwether-gateway edges -n market --history --json"))["traffic"]["history"]
+        return {edge["to"] for edge in history if {point["failing"] for point in edge["points"]} == {False, True}}
+
+    # The incidents may have touched every period so far.
+    lab.becomes("the history has the good and the bad times of each edge", has_both, {to for _, to in edges})
 
     said = set()
     with repeating(lambda: said.add(outcome(lambda: check("market")))):
