@@ -13,6 +13,9 @@ use bellwether_telemetry::calls::{CallMetrics, WaitTotals};
 use super::routes::failures;
 use crate::agenda::Agenda;
 
+/// Number of TCP clients that must have given up on a silent server. A single one may just have been stopped.
+const LEAST_GIVEN_UP: u64 = 2;
+
 /// What is remembered from one second to the next, by the name of what is called and whether it speaks HTTP.
 #[derive(Debug, Default)]
 pub(super) struct CalledWatches(BTreeMap<(String, bool), Watch>);
@@ -111,7 +114,9 @@ impl Watch {
                 activity.given_up = 0;
             }
         }
-        self.silence.observe(activity, now)
+        // Idle workers wait for their next job in blocking reads, so on a TCP port only clients that give up show a hang.
+        let hang = self.silence.observe(activity, now);
+        hang.filter(|hang| is_http || hang.given_up >= LEAST_GIVEN_UP)
     }
 
     /// A request reports only once that it hangs, so that counts for as long as any other event.
@@ -170,5 +175,7 @@ mod tests {
         assert!(!is_ever_hang(false, timeouts), "a collector of logs");
         let idle_pool = |second| if second == 0 { (30, 0) } else { (0, 1) };
         assert!(!is_ever_hang(true, idle_pool));
+        let blocking_reads = |second| (u64::from(second < 8), 0);
+        assert!(!is_ever_hang(true, blocking_reads));
     }
 }

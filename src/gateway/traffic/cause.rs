@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_link::traffic::{Outcomes, Pace, Verdict, is_often_rejected};
+use bellwether_link::traffic::{EgressState, Outcomes, Pace, Verdict, is_often_rejected};
 
 use super::{Call, Cause, Service, Traffic};
 
@@ -79,7 +79,8 @@ impl Link<'_> {
     /// The trouble of the called Service, if this call explains the trouble of `caller`.
     fn explains(&self, caller: &Service, is_cut_off: bool) -> Option<Cause> {
         let evidence = self.evidence;
-        let last_known = match is_cut_off {
+        // An egress denial may be intended, so an old one is no evidence.
+        let last_known = match is_cut_off && self.call.egress != Some(EgressState::Denied) {
             true => evidence.trouble(&evidence.latest, evidence.verdict != Verdict::Fine),
             false => None,
         };
@@ -99,6 +100,12 @@ impl Link<'_> {
             }
             Cause::Overloaded | Cause::Timeouts | Cause::Slow | Cause::Errors => failing,
         }
+    }
+
+    /// True if a healthy application could show the same: a denial may be intended, and a wait may be a blocking read.
+    fn is_only_suspected(&self, cause: Cause) -> bool {
+        let is_unconfirmed = self.call.trouble.is_none() && self.evidence.verdict == Verdict::Fine;
+        cause == Cause::Denied || (cause == Cause::Timeouts && is_unconfirmed)
     }
 
     /// True if this call takes much of the caller's time, and is too frequent to be background work such as a long poll.
@@ -180,12 +187,18 @@ fn pass_blame(services: &mut [Service], links: &[Link<'_>]) -> Vec<Vec<usize>> {
             .filter_map(|workload| by_workload.get(&**workload))
             .flatten();
         let routed = backends.get(&*service.name).into_iter().flatten();
-        let found: Vec<_> = own
-            .filter_map(|link| Some((link.to, link.explains(service, is_cut_off)?)))
-            .chain(routed.filter_map(|link| Some((link.to, link.call.trouble?))))
+        let mut found: Vec<_> = own
+            .filter_map(|link| Some((link, link.explains(service, is_cut_off)?)))
+            .chain(routed.filter_map(|link| Some((link, link.call.trouble?))))
             .collect();
-        blamed[index] = found.iter().map(|(to, _)| *to).collect();
-        for (to, cause) in found {
+        if found
+            .iter()
+            .any(|(link, _)| link.evidence.verdict == Verdict::Failing && !link.evidence.is_denied)
+        {
+            found.retain(|(link, cause)| !link.is_only_suspected(*cause));
+        }
+        blamed[index] = found.iter().map(|(link, _)| link.to).collect();
+        for (&&Link { to, .. }, cause) in found {
             // A cause only ever becomes more specific, so this loop ends.
             if services[to].trouble.is_none_or(|known| cause < known) {
                 services[to].trouble = Some(cause);

@@ -412,6 +412,26 @@ fn an_egress_denial_is_a_problem_only_if_it_breaks_a_service() {
 }
 
 #[test]
+fn a_denial_or_a_long_wait_is_not_blamed_beside_a_dependency_that_fails() {
+    let mut mesh = Mesh::default();
+    mesh.call("w", "a", &hundred(&["failed", "timed_out"], 100));
+    mesh.call_outside("a", "pay.example", &hundred(&["denied"], 100))["egress"] = "denied".into();
+    mesh.call("a", "c", &json!({}))["waiting"] = 5.into();
+    mesh.call("a", "b", &failing());
+    assert_eq!(mesh.causes(), "b/b fails with errors");
+}
+
+#[test]
+fn an_old_egress_denial_explains_nothing() {
+    let mut mesh = Mesh::default();
+    mesh.call("w", "a", &failing())["open_breakers"] = 1.into();
+    let old =
+        json!({ "idle_seconds": 180, "ends_in_failure": true, "earlier": { "requests": 10, "denied": 10 } });
+    mesh.call_outside("a", "pay.example", &old)["egress"] = "denied".into();
+    assert_eq!(mesh.causes(), "a/a fails with errors");
+}
+
+#[test]
 fn a_failing_canary_is_the_cause_of_its_services_trouble() {
     let mut mesh = Mesh::default();
     mesh.call("w", "a", &hundred(&["failed"], 30));

@@ -1,7 +1,8 @@
 //! How long the client of a TCP connection waits for its server, without knowing their protocol.
 //!
 //! A wait begins when the client sends something, and ends with the server's next byte. Not every message asks for a response, so
-//! a wait without one is only evidence, and `status` needs many of them before it reports anything.
+//! a wait without one is only evidence, and `status` needs many of them before it reports anything. Some servers, such as
+//! collectors of logs, never respond, so nobody counts as waiting for a server that is not known to.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,11 +11,18 @@ use bellwether_core::Moment;
 use bellwether_core::blame::FIRST_LOOK;
 use bellwether_telemetry::calls::{CallMetrics, WaitEnd};
 
+use super::opening::Opening;
+
+/// The first bytes of a TLS handshake.
+const TLS_HELLO: [u8; 2] = [0x16, 3];
+
 /// The waits of one connection.
 #[derive(Debug)]
 pub(crate) struct Waits {
     metrics: Arc<CallMetrics>,
     has_carried: bool,
+    /// Until this is set, `wait` is not counted in `metrics`.
+    expects_responses: bool,
     wait: Option<Wait>,
 }
 
@@ -31,6 +39,7 @@ impl Waits {
     pub(crate) fn new(metrics: Arc<CallMetrics>, now: Moment) -> Self {
         metrics.connection_opened();
         let mut waits = Self {
+            expects_responses: metrics.server_speaks_first() || metrics.waits().responded > 0,
             metrics,
             has_carried: false,
             wait: None,
@@ -43,7 +52,7 @@ impl Waits {
 
     fn begin(&mut self, now: Moment) {
         let before = self.wait.map(|wait| now.since(wait.since));
-        if before.is_none() {
+        if before.is_none() && self.expects_responses {
             self.metrics.begin_wait();
         }
         self.wait = Some(Wait {
@@ -58,7 +67,11 @@ impl Waits {
         }
     }
 
-    pub(crate) fn client_sent(&mut self, now: Moment) {
+    pub(crate) fn client_sent(&mut self, bytes: &[u8], now: Moment) {
+        if !self.has_carried && !self.expects_responses {
+            self.expects_responses =
+                bytes.starts_with(&TLS_HELLO) || matches!(Opening::of(bytes), Opening::Http(_));
+        }
         self.note_bytes(false);
         self.begin(now);
     }
@@ -66,7 +79,11 @@ impl Waits {
     /// The clock is read only for the first bytes of a response.
     pub(crate) fn server_sent(&mut self, now: impl FnOnce() -> Moment) {
         self.note_bytes(true);
+        let was_expected = std::mem::replace(&mut self.expects_responses, true);
         if let Some(wait) = self.wait.take() {
+            if !was_expected {
+                self.metrics.begin_wait();
+            }
             self.metrics.end_wait(WaitEnd::Responded(now().since(wait.since)));
         }
     }
@@ -74,7 +91,7 @@ impl Waits {
     /// A client that closes its half right after its message has not given up: it is done, or still expects the response.
     pub(crate) fn client_finished(&mut self, now: Moment) {
         let was_patient = |wait: &mut Wait| now.since(wait.since).max(wait.before) >= FIRST_LOOK;
-        if self.wait.take_if(was_patient).is_some() {
+        if self.expects_responses && self.wait.take_if(was_patient).is_some() {
             self.metrics.end_wait(WaitEnd::GivenUp);
         }
     }
@@ -83,7 +100,7 @@ impl Waits {
 impl Drop for Waits {
     fn drop(&mut self) {
         self.metrics.connection_closed();
-        if self.wait.is_some() {
+        if self.expects_responses && self.wait.is_some() {
             self.metrics.end_wait(WaitEnd::Over);
         }
     }
@@ -96,8 +113,8 @@ mod tests {
 
     use super::*;
 
-    /// Plays connections in which `c` is the client's message, `s` the server's, `x` the client's close, and `.` a second.
-    /// Returns the number of responses that were quick, that were slow, and that were given up.
+    /// Plays connections in which `c` is the client's message, `h` its TLS hello, `s` the server's, `x` the client's close,
+    /// and `.` a second. Returns the number of responses that were quick, slow and given up.
     fn play(connections: &[&str]) -> [u64; 3] {
         let key = CallKey {
             target: CallTarget::Service("shop/db".into()),
@@ -110,7 +127,8 @@ mod tests {
             let mut waits = Waits::new(Arc::clone(&metrics), now);
             for event in events.chars() {
                 match event {
-                    'c' => waits.client_sent(now),
+                    'c' => waits.client_sent(b"?", now),
+                    'h' => waits.client_sent(&TLS_HELLO, now),
                     's' => waits.server_sent(|| now),
                     'x' => waits.client_finished(now),
                     _ => now = now.plus(Duration::from_secs(1)),
@@ -119,6 +137,7 @@ mod tests {
         }
         let totals = metrics.waits();
         assert_eq!(totals.waiting, 0);
+        assert!(totals.begun >= totals.responded + totals.given_up);
         let quick = metrics
             .latency()
             .filter(|(lower, ..)| lower.is_zero())
@@ -139,11 +158,16 @@ mod tests {
 
     #[test]
     fn only_a_client_that_has_waited_gives_up() {
-        assert_eq!(play(&["c..xs"]), [0, 0, 1]);
-        assert_eq!(play(&["c..cx"]), [0, 0, 1], "it says goodbye");
+        assert_eq!(play(&["cs", "c..xs"]), [1, 0, 1]);
+        assert_eq!(play(&["h..cx"]), [0, 0, 1], "it says goodbye");
         assert_eq!(play(&["cs..cx"]), [1, 0, 0], "it says goodbye after its response");
         assert_eq!(play(&["cx..s"]), [0, 1, 0], "it closes its half, and waits");
         assert_eq!(play(&["..x"]), [0, 0, 0], "it never asked");
         assert_eq!(play(&["sx", "..x"]), [0, 0, 1], "the greeting is missing");
+    }
+
+    #[test]
+    fn nobody_waits_for_a_server_that_only_receives() {
+        assert_eq!(play(&["c..x", "c.c.c.x"]), [0, 0, 0]);
     }
 }

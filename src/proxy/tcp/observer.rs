@@ -134,7 +134,7 @@ impl TunnelObserver for ConnectionObserver<'_> {
     fn client_said(&mut self, bytes: &[u8]) {
         let wheel = &self.worker.tools.wheel;
         if let Some(waits) = self.waits(bytes) {
-            waits.client_sent(wheel.now());
+            waits.client_sent(bytes, wheel.now());
         }
         if self.answered.take().is_some()
             && let Some((reason, task)) = self.ending.take()

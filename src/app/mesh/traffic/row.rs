@@ -20,6 +20,23 @@ pub(super) struct Row {
     backlog: Backlog,
     /// The last time at which it had a call or an open connection.
     used: Instant,
+    failures: LastFailures,
+}
+
+/// The times of the last two calls that did not succeed, the older one first.
+#[derive(Default)]
+struct LastFailures([Option<Instant>; 2]);
+
+impl LastFailures {
+    fn add(&mut self, count: u64, now: Instant) {
+        for _ in 0..count.min(2) {
+            self.0 = [self.0[1], Some(now)];
+        }
+    }
+
+    fn are_repeated(&self, now: Instant) -> bool {
+        self.0[0].is_some_and(|older| now - older < KEPT)
+    }
 }
 
 impl Row {
@@ -38,6 +55,7 @@ impl Row {
             reported,
             backlog: Backlog::default(),
             used: now,
+            failures: LastFailures::default(),
         }
     }
 
@@ -56,12 +74,17 @@ impl Row {
         }
         edge.describe(&mut self.reported);
         self.set_activity(activity, now);
+        self.failures
+            .add(new.outcomes.unsuccessful().max(new.outcomes.failed), now);
+        // `status` reports even "1 of 1 failed", but one stray call must not fail `check`.
+        let is_repeated = self.failures.are_repeated(now);
         let row = &mut self.reported;
         self.backlog.sample(edge.open_requests(), &row.activity.recent);
         let hurting = || {
             findings
                 .iter()
                 .filter(|finding| finding.impact.hurts() && edge.is_subject_of(finding))
+                .filter(|finding| is_repeated || finding.cause != "requests_fail")
         };
         // `status` also says that users would get errors, for example from a Service that is scaled to zero and no longer called.
         let is_affected =
@@ -111,5 +134,27 @@ impl Row {
             } else {
                 KEPT
             }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failure_is_stray_unless_another_one_came_shortly_before() {
+        let start = Instant::now();
+        let mut failures = LastFailures::default();
+        for (second, count, is_repeated) in [
+            (0, 1, false),
+            (1, 0, false),
+            (60, 1, true),
+            (900, 1, false),
+            (2000, 7, true),
+        ] {
+            let now = start + Duration::from_secs(second);
+            failures.add(count, now);
+            assert_eq!(failures.are_repeated(now), is_repeated, "{second}");
+        }
     }
 }
