@@ -177,6 +177,8 @@ async fn a_setting_from_a_trigger_survives_the_first_load_of_a_large_catalog() {
         Client::to(proxy.web(), "large").await,
     );
     assert_eq!(one.query("insert into entries default values").await, "");
+    // Questions to the server right after an insert would keep the connection for a `lastval`.
+    one.query("select 1").await;
     eventually_async("they share", || async {
         one.query(PROCESS).await == other.query(PROCESS).await
     })
