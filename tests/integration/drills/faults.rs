@@ -192,7 +192,12 @@ async fn postgres_sessions_wait_for_a_failed_primary_and_write_once() {
         let session = postgres_listener::Client::new(proxy.web()).await;
         assert_eq!(session.query("select 1").await, "1");
         eventually_async("the catalog has shown that it can move", || async {
-            proxy.admin_get("/api/v1/sessions").await.json()["sessions"][0]["bond"].is_null()
+            let listed = proxy.admin_get("/api/v1/sessions").await.json();
+            let session = &listed["sessions"][0];
+            // A pooled session keeps its connection until the first catalog has loaded.
+            session.is_object()
+                && session["bond"].is_null()
+                && (pool.is_empty() || session["process"].is_null())
         })
         .await;
 
