@@ -252,6 +252,41 @@ fn every_relative_link_leads_somewhere() {
     assert!(wrong.is_empty(), "links that lead nowhere:\n{}", wrong.join("\n"));
 }
 
+/// The cells of each table row, without bold marks. Headers are left out.
+fn table_rows(text: &str) -> Vec<Vec<&str>> {
+    let mut rows = Vec::new();
+    for line in text.lines() {
+        if line.starts_with("|---") {
+            rows.pop();
+        } else if line.starts_with('|') {
+            let cells = line.trim_matches('|').split('|');
+            rows.push(cells.map(|cell| cell.trim_matches([' ', '*'])).collect());
+        }
+    }
+    rows
+}
+
+/// The README may leave out columns, but a row keeps its label, its figures and their order.
+#[test]
+fn every_result_in_the_readme_is_on_the_benchmarks_page() {
+    let readme = text(Path::new("README.md"));
+    let page = text(Path::new("docs/benchmarks.md"));
+    let results = readme
+        .split("\n## ")
+        .find(|section| section.starts_with("Results"))
+        .expect("the README has results");
+    let quoted = table_rows(results);
+    let measured = table_rows(&page);
+    assert!(quoted.len() > 5, "only {} rows were found", quoted.len());
+    for row in quoted {
+        let is_measured = measured.iter().any(|source| {
+            let mut cells = source.iter();
+            row.iter().all(|wanted| cells.any(|cell| cell == wanted))
+        });
+        assert!(is_measured, "docs/benchmarks.md has no row with {row:?}");
+    }
+}
+
 /// Faults that a resilient proxy must withstand. The tests of the first are called `scenario_01_…`, and so on.
 const SCENARIOS: [&str; 45] = [
     "A half-open breaker always leaves that state, whatever happens to its probes",

@@ -89,6 +89,9 @@ class Generator:
         """A number of requests. Only complete responses with a status of 2xx count."""
         command = ["h2load", "-t1", f"-c{traffic.connections}", f"-n{requests}", f"-m{traffic.streams}" if traffic.streams else "--h1"]
         command += [f"-H{header}" for header in traffic.headers]
+        if traffic.tls:
+            # Given a choice, a peer follows the machine's OpenSSL configuration. With P-384, a handshake costs three times as much.
+            command.append("--groups=X25519")
         if traffic.body:
             (self.directory / "body").write_bytes(traffic.body)
             command += ["-d", self.directory / "body"]
