@@ -332,6 +332,10 @@ pub const CODES: &[(&str, &str)] = &[
         "A client can forge an identity header through another route to the same cluster.",
     ),
     (
+        "W0647",
+        "A value contains a sample of HAProxy, such as `%[src]`, which is sent as literal text.",
+    ),
+    (
         "W0670",
         "A directory that `files` serves contains the configuration file.",
     ),

@@ -1,6 +1,9 @@
 //! Configuration files of other programs, which are named as such instead of being repaired as YAML.
+//!
+//! The same applies to lines that were pasted into our file in the syntax of nginx or HAProxy.
 
 use crate::Config;
+use crate::advice::pasted;
 use crate::diagnostic::{Diagnostic, Diagnostics, FileId, Span};
 
 const MIGRATING: &str =
@@ -43,7 +46,9 @@ pub(crate) fn blame(found: Diagnostics) -> Diagnostics {
         .zip(found.sources.iter())
         .find_map(|(file, source)| {
             let is_here = |problem: &Diagnostic| problem.is_error() && problem.span().file() == Some(file);
-            found.iter().any(is_here).then(|| recognise(file, &source.text))?
+            let errors: Vec<&Diagnostic> = found.iter().filter(|problem| is_here(problem)).collect();
+            errors.first()?;
+            recognise(file, &source.text).or_else(|| pasted_lines(file, &source.text, &errors))
         });
     let Some(problem) = foreign else { return found };
     let mut out = Diagnostics::new(found.sources);
@@ -60,24 +65,174 @@ fn recognise(file: FileId, text: &str) -> Option<Diagnostic> {
         return None;
     }
     for format in FORMATS {
+        let has_directives = format.name.ends_with("nginx") || format.name.ends_with("HAProxy");
         let mut start = 0;
         for line in text.split_inclusive('\n') {
             let code = line.split('#').next()?.trim();
             let word = code.split([' ', '\t', '.', ']', '{']).next()?;
             let ends_right = format.line_ends.is_empty() || code.ends_with(|c| format.line_ends.contains(c));
-            if ends_right && format.first_words.split(' ').any(|known| known == word) {
+            let is_key = has_directives && is_yaml(code);
+            if ends_right && !is_key && format.first_words.split(' ').any(|known| known == word) {
                 let at = start + line.len() - line.trim_start().len();
-                return Some(
-                    Diagnostic::error("E0112", format!("this looks like {}", format.name))
-                        .at(
-                            Span::new(file, at, at + word.len()),
-                            "here a file is YAML with `listeners`, `routes` and `clusters`",
-                        )
-                        .help(format.help),
-                );
+                let problem = Diagnostic::error("E0112", format!("this looks like {}", format.name))
+                    .at(
+                        Span::new(file, at, at + word.len()),
+                        "here a file is YAML with `listeners`, `routes` and `clusters`",
+                    )
+                    .help(format.help);
+                if !has_directives {
+                    return Some(problem);
+                }
+                return Some(pasted::with_lines(
+                    problem,
+                    directives(file, text).iter().map(Directive::line),
+                ));
             }
             start += line.len();
         }
     }
     None
+}
+
+/// One error for all directives in a file that is YAML otherwise. The parser would blame the indentation of the first.
+fn pasted_lines(file: FileId, text: &str, errors: &[&Diagnostic]) -> Option<Diagnostic> {
+    let found = directives(file, text);
+    let first = found.iter().find(|directive| directive.is_unmistakable())?;
+    // A line of a long YAML value can look like a directive, and must not hide an unrelated error.
+    let may_be_caused = |error: &&Diagnostic| {
+        matches!(
+            error.code,
+            "E0101" | "E0102" | "E0103" | "E0104" | "E0110" | "E0207"
+        ) || error.span().contains(first.span)
+    };
+    errors.iter().find(|error| may_be_caused(error))?;
+    let problem = Diagnostic::error("E0101", "the file has lines in the syntax of nginx or HAProxy")
+        .at(
+            first.span,
+            "this is not YAML, and neither are the other marked lines",
+        )
+        .help(MIGRATING);
+    Some(pasted::with_lines(problem, found.iter().map(Directive::line)))
+}
+
+/// First words of lines that only HAProxy has. Those of nginx are known by their last character.
+const OF_HAPROXY: &str = "acl backend balance bind default_backend frontend http-check http-request \
+    http-response option stats tcp-request use_backend";
+
+/// A directive in the syntax of nginx or HAProxy.
+struct Directive<'a> {
+    /// Position of the name.
+    span: Span,
+    name: &'a str,
+    arguments: &'a str,
+    /// The `;` or `{` that ends it.
+    end: Option<char>,
+}
+
+impl Directive<'_> {
+    fn line(&self) -> pasted::Line {
+        pasted::explain(self.span, self.name, self.arguments, self.end == Some('{'))
+    }
+
+    /// False for a line that may be YAML with a mistake, such as `timeout 5s`.
+    fn is_unmistakable(&self) -> bool {
+        let is_server = self.name == "server" && self.arguments.contains(':');
+        let is_of_haproxy = is_server || OF_HAPROXY.split(' ').any(|word| word == self.name);
+        is_of_haproxy && !self.arguments.is_empty() || self.end.is_some() && pasted::is_known(self.name)
+    }
+}
+
+/// The directives in the lines of a text that are not YAML.
+fn directives(file: FileId, text: &str) -> Vec<Directive<'_>> {
+    let has_semicolons = text.lines().any(|line| line.trim_end().ends_with(';'));
+    let mut found = Vec::new();
+    // Lines that are indented further than this continue a text of YAML, or a directive of nginx.
+    let mut continued = None;
+    // The entries of a block such as `map` are data.
+    let mut is_data = false;
+    let mut next = 0;
+    for line in text.split_inclusive('\n') {
+        let start = next;
+        next += line.len();
+        let indent = line.len() - line.trim_start().len();
+        if line.trim().is_empty() || continued.is_some_and(|outer| indent > outer) {
+            continue;
+        }
+        continued = None;
+        let code = line.trim_start_matches([' ', '\t', '-']);
+        let pieces = statements(code);
+        let is_item = line.trim_start().starts_with('-') && pieces.iter().all(|(_, _, end)| end.is_none());
+        if is_yaml(code) || is_item {
+            let last = pieces
+                .last()
+                .and_then(|(_, text, _)| text.split_whitespace().last());
+            continued = last.filter(|word| word.starts_with(['|', '>'])).map(|_| indent);
+            continue;
+        }
+        for (offset, statement, end) in pieces {
+            let words = statement.trim();
+            let length = words.find([' ', '\t', '(']).unwrap_or(words.len());
+            let (name, arguments) = words.split_at(length);
+            let is_name = name.starts_with(|c: char| c.is_ascii_alphabetic())
+                && name
+                    .chars()
+                    .all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
+            if is_name && !is_data {
+                let at =
+                    start + line.len() - code.len() + offset + statement.len() - statement.trim_start().len();
+                found.push(Directive {
+                    span: Span::new(file, at, at + length),
+                    name,
+                    arguments: arguments.trim(),
+                    end,
+                });
+                continued = (has_semicolons && end.is_none() && name.contains('_')).then_some(indent);
+            }
+            match end {
+                Some('{') => is_data = matches!(name, "map" | "geo" | "types" | "split_clients"),
+                Some('}') => is_data = false,
+                _ => {}
+            }
+        }
+    }
+    found
+}
+
+/// True if a line begins with a key or a bracket. A key may have several words, as `backend app:` does.
+fn is_yaml(line: &str) -> bool {
+    let code = line.split(" #").next().unwrap_or("").trim_end();
+    let key = code
+        .split_once(": ")
+        .map(|(key, _)| key)
+        .or(code.strip_suffix(':'));
+    code.starts_with(['{', '[', '"']) || key.is_some_and(|key| !key.contains(['"', '\'', ';', '#']))
+}
+
+/// The statements of a line without its comment, each with its offset and the `;`, `{` or `}` that ends it.
+fn statements(line: &str) -> Vec<(usize, &str, Option<char>)> {
+    // In HAProxy, braces enclose a condition within a line.
+    let has_blocks = line.contains(';') || !(line.contains(" if ") || line.contains(" unless "));
+    let (mut found, mut start, mut quote) = (Vec::new(), 0, None);
+    let mut length = line.len();
+    for (at, c) in line.char_indices() {
+        let begins_word = at == start || line[..at].ends_with([' ', '\t']);
+        let ends_line = || line[at + 1..].trim().is_empty();
+        match c {
+            _ if quote.is_some() => quote = quote.filter(|open| *open != c),
+            '"' | '\'' if begins_word => quote = Some(c),
+            '#' if begins_word => {
+                length = at;
+                break;
+            }
+            ';' | '{' | '}' if has_blocks && (c == ';' || begins_word || c == '{' && ends_line()) => {
+                found.push((start, &line[start..at], Some(c)));
+                start = at + 1;
+            }
+            _ => {}
+        }
+    }
+    if !line[start..length].trim().is_empty() {
+        found.push((start, &line[start..length], None));
+    }
+    found
 }

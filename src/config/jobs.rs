@@ -190,6 +190,63 @@ pub const NEEDLESS: &[(&str, &str)] = &[
     ("ntlm", "connections with an NTLM or Negotiate login are never shared"),
 ];
 
+/// Blocks and directives of nginx and HAProxy that `check` only explains, because no change of one line does their job.
+///
+/// A word such as `http-request_deny` stands for a directive together with its first argument.
+#[doc(hidden)]
+#[rustfmt::skip]
+pub const EXPLAINED: &[(&str, &str)] = &[
+    ("http", "its servers become `listeners` and `routes`, and shared settings go in `defaults`"),
+    ("listen bind", "becomes a listener, as in `listeners: { web: \":8080\" }`, with `tls` for `ssl`"),
+    ("frontend frontends", "becomes a listener and its routes"),
+    ("upstream upstreams backend backends", "becomes a cluster, as in `clusters: { app: { endpoints: [127.0.0.1:9001] } }`"),
+    ("stream", "each of its servers becomes a listener with `tcp: { cluster: app }`"),
+    ("global events", "settings of the process go in `runtime`, and limits on connections in a listener"),
+    ("defaults", "shared settings go in `defaults.route` and `defaults.cluster`"),
+    ("if acl", "write the condition in the `match` of a route, above the more general routes"),
+    ("map geo set http-request_set-var", "there are no variables; write a route for each case"),
+    ("include", "the included file is not read, so migrate its lines too"),
+    ("use_backend", "a route with the condition in `match`, and `cluster: app`"),
+    ("allow", "in a route, as in `allow: 10.0.0.0/8`, which refuses all other clients"),
+    ("allow_all", "not needed, unless the route inherits a restriction, which `allow: off` lifts"),
+    ("satisfy", "this decides who has access, so compare it with the rules of `allow` in docs/access.md"),
+    ("http-request_deny http-request_tarpit http-request_reject", "a route with `direct_response: { status: 403 }`, above the routes that it protects"),
+    ("tcp-request", "to admit only some addresses, set `accept_from` in a listener; to route by server name, set `sni`"),
+    ("http-request_auth", "in a route, as in `allow: { users: users.htpasswd }`"),
+    ("http-request_return monitor-uri", "in a route, as in `direct_response: { status: 200, body: ok }`"),
+    ("redirect http-request_redirect", "in a route, as in `redirect: { scheme: https }` or `redirect: { url: /new }`"),
+    ("rewrite http-request_replace-path", "in a route, as in `rewrite: { regex: { pattern: /old/(.*), substitution: /new/$1 } }`, or `redirect` if it redirects"),
+    ("http-request_add-header", "in a route, as in `request_headers: { add: { x-env: production } }`"),
+    ("http-response_set-header more_set_headers", "in a route, as in `response_headers: { set: { x-frame-options: DENY } }`"),
+    ("http-response_add-header", "in a route, as in `response_headers: { add: { x-frame-options: DENY } }`"),
+    ("http-response_del-header more_clear_headers", "in a route, as in `response_headers: { remove: x-powered-by }`"),
+    ("balance", "in a cluster, as in `load_balancing: round_robin`"),
+    ("http-check", "in a cluster, as in `health_check: { path: /healthz, expect_status: 200 }`"),
+    ("default-server", "set these options in the cluster, for example in `health_check` and `tls`"),
+    ("retries retry-on", "in a route, as in `retry: { num_retries: 2 }`"),
+    ("timeout_queue", "in a cluster, as in `limits: { queue_timeout: 5s }`"),
+    ("timeout_check", "in a cluster, as in `health_check: { path: /healthz, timeout: 2s }`"),
+    ("maxconn", "in a listener, as in `limits: { max_connections: 4096 }`"),
+    ("mode_http", "not needed: a listener serves HTTP unless it has `tcp`"),
+    ("redispatch", "not needed: a retry goes to another endpoint if there is one"),
+    ("http-keep-alive http-reuse", "not needed: connections to endpoints are reused"),
+    ("log", "at the top of the file, as in `telemetry: { access_log: { output: access.log } }`"),
+    ("stats_socket", "commands use the admin listener, as in `admin: { address: 127.0.0.1:9900 }`"),
+    ("stats_auth", "this restricts access; the dashboard is on the admin listener, which `admin.auth` protects"),
+    ("user group chroot", "there is no such setting, so let your service manager start the proxy with fewer privileges"),
+    ("compression", "in a route, as in `compression: true`"),
+    ("gzip_min_length", "in a route, as in `compression: { min_size: 1KiB }`"),
+    ("gzip_vary gzip_proxied gzip_comp_level gzip_buffers gzip_http_version gzip_disable", "`compression` has no such option"),
+    ("ssl_protocols ssl-default-bind-options", "in the `tls` of a listener, as in `min_version: \"1.3\"`; the default is 1.2"),
+    ("ssl_ciphers ssl_prefer_server_ciphers ssl_dhparam ssl_ecdh_curve ssl-default-bind-ciphers ssl-default-bind-ciphersuites", "cipher suites and key exchange cannot be configured"),
+    ("ssl_session_cache ssl_session_timeout ssl_session_tickets", "the resumption of TLS sessions cannot be configured"),
+    ("ssl_client_certificate ssl_verify_client", "this restricts access; set `client_auth` in the `tls` of a listener"),
+    ("server_tokens", "not needed: the proxy does not send its version to clients"),
+    ("proxy_cache_bypass proxy_no_cache", "nothing is cached unless a route has `cache`, so give such requests a route without it"),
+    ("sub_filter sub_filter_once sub_filter_types", "bodies cannot be changed, so configure the public address in the application"),
+    ("fastcgi_param fastcgi_index fastcgi_split_path_info uwsgi_param", "FastCGI and uwsgi are not built, so this stays in the server behind the proxy"),
+];
+
 /// Keys whose advice can be a fix, because `tests/migrations` compares it with nginx or HAProxy. All others get examples.
 pub const COMPARED: &str = "add_header auth_basic auth_basic_user_file balance client_max_body_size default_backend del_header \
     deny httpchk path_beg path_end path_reg proxy_buffering proxy_hide_header proxy_http_version proxy_pass \
@@ -259,6 +316,29 @@ const VARIABLES: &[(&str, &str)] = &[
     ("$request_id {http.request.uuid}", "{request_id}"),
     ("$upstream_addr $proxy_host {upstream_hostport}", "{endpoint}"),
 ];
+
+/// Samples and log-format aliases of HAProxy, and the nearest template fields.
+const SAMPLES: &[(&str, &str)] = &[
+    ("%[src] %ci", "{client_ip}"),
+    ("%[dst_port] %fp", "{port}"),
+    ("%[method] %HM", "{method}"),
+    ("%[path] %HP %HPO", "{path}"),
+    ("%[query]", "{query}"),
+    ("%[url] %[pathq] %[capture.req.uri] %HU", "{uri}"),
+    ("%HV", "{protocol}"),
+    ("%[unique-id] %[uuid] %[uuid()] %ID", "{request_id}"),
+    ("%[ssl_fc,iif(https,http)]", "{scheme}"),
+    ("%[ssl_fc_protocol] %sslv", "{tls_version}"),
+    ("%[ssl_fc_cipher] %sslc", "{tls_cipher}"),
+    ("%[ssl_c_s_dn]", "{tls_client_subject}"),
+    ("%[ssl_c_i_dn]", "{tls_client_issuer}"),
+    ("%[ssl_c_der,base64]", "{tls_client_cert}"),
+    ("%[http_auth_user]", "{user}"),
+    ("%[be_name]", "{cluster}"),
+];
+
+/// Aliases of HAProxy that have no field here. None of them can be mistaken for a percent-escape.
+const OTHER_ALIASES: &str = "%cp %fi %ft %si %sp %bi %bp %ms %pid %rt %ST %HQ %Ts %Tl %tr %T %t %H";
 
 /// True if a key is one of these words, in any case and with `-`, `_` or nothing between its parts.
 pub(crate) fn is_among(key: &str, words: &str) -> bool {
@@ -356,6 +436,50 @@ pub fn log_templates(text: &str) -> String {
                 .or(response.map(|name| format!("{{response_header:{name}}}"))),
         }
     })
+}
+
+/// The samples of HAProxy in a text: `%[src]`, `%{+Q}[src]`, and aliases such as `%ci`.
+pub(crate) fn samples(text: &str) -> impl Iterator<Item = &str> {
+    text.match_indices('%')
+        .filter_map(|(at, _)| sample_at(&text[at..]))
+}
+
+/// The sample with which a text begins.
+fn sample_at(text: &str) -> Option<&str> {
+    // Without this bound, a long text with many unclosed brackets would take quadratic time.
+    let text = text.char_indices().nth(256).map_or(text, |(end, _)| &text[..end]);
+    let rest = text.strip_prefix('%')?;
+    let has_flags = rest.starts_with("{+") || rest.starts_with("{-");
+    let rest = if has_flags { rest.split_once('}')?.1 } else { rest };
+    let length = match rest.starts_with('[') {
+        true => rest.find(']')? + 1,
+        false => rest
+            .find(|c: char| !c.is_ascii_alphanumeric())
+            .unwrap_or(rest.len()),
+    };
+    let sample = &text[..text.len() - rest.len() + length];
+    let is_alias = || field(SAMPLES, sample).is_some() || OTHER_ALIASES.split(' ').any(|word| word == sample);
+    (has_flags || rest.starts_with('[') || is_alias()).then_some(sample)
+}
+
+/// A text with our template fields in place of the samples of HAProxy. Samples without a field stay.
+pub(crate) fn replace_samples(text: &str) -> String {
+    let header = |sample: &str| {
+        let (fetch, name) = sample.strip_prefix("%[")?.strip_suffix(")]")?.split_once('(')?;
+        let is_header = matches!(fetch, "hdr" | "req.hdr" | "req.fhdr") && crate::units::is_token(name);
+        is_header.then(|| match name.to_ascii_lowercase().as_str() {
+            "host" => "{host}".to_owned(),
+            name => format!("{{header:{name}}}"),
+        })
+    };
+    let (mut out, mut rest) = (String::new(), text);
+    while let Some(at) = rest.find('%') {
+        let theirs = sample_at(&rest[at..]).unwrap_or("%");
+        let ours = field(SAMPLES, theirs).or_else(|| header(theirs));
+        out.extend([&rest[..at], ours.as_deref().unwrap_or(theirs)]);
+        rest = &rest[at + theirs.len()..];
+    }
+    out + rest
 }
 
 fn replace_variables(text: &str, ours: impl Fn(&str) -> Option<String>) -> String {

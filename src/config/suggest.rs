@@ -173,31 +173,29 @@ fn known_job(unknown: Diagnostic, key: &Key, job: &KnownJob) -> Diagnostic {
         .at(key.span, label)
         .help(format!("{place}: `{}`", job.example));
     let of_layout = (job.value == JobValue::Layout)
-        .then_some("docs/migrating.md lists what behaves differently, and what is not translated");
+        .then_some("docs/migrating.md shows how to write them, and lists what behaves differently");
     answer.note = of_layout
         .or_else(|| jobs::difference(&key.name))
         .map(str::to_owned);
     answer
 }
 
+/// Our name for a key that another proxy only names differently.
+pub(crate) fn other_name(theirs: &str) -> Option<&'static str> {
+    FOREIGN
+        .iter()
+        .find(|word| word.theirs == theirs)
+        .map(|word| word.ours)
+}
+
 /// True if a written key is one of ours, a misspelling of it, or what another proxy has in its place.
 #[must_use]
 pub fn stands_for(written: &str, ours: &str) -> bool {
-    let is_layout = || {
-        matches!(
-            (written, ours),
-            (
-                "http" | "stream" | "server" | "servers" | "listen" | "port",
-                "listeners" | "routes"
-            ) | ("location", "routes")
-                | ("cert", "certificates")
-        )
-    };
     nearest(written, [ours]).is_some()
         || FOREIGN
             .iter()
             .any(|word| word.theirs == written && word.ours == ours)
-        || is_layout()
+        || (written, ours) == ("cert", "certificates")
 }
 
 /// Most names in one sentence.
@@ -407,9 +405,7 @@ const FOREIGN: &[Foreign] = &[
     foreign("entrypoints", "Traefik", "listeners"),
     foreign("frontends", "HAProxy", "listeners"),
     foreign("gateways", "Istio", "listeners"),
-    foreign("servers", "nginx", "listeners"),
     foreign("routers", "Traefik", "routes"),
-    foreign("locations", "nginx", "routes"),
     foreign("rules", "Gateway API", "routes"),
     foreign("listen", "nginx", "address"),
     foreign("bind", "HAProxy", "address"),

@@ -17,6 +17,7 @@ use std::ops::Deref;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use super::advice::pasted;
 use super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::later::{self, Slot};
 use super::yaml::{Key, Node, NodeKind, Style};
@@ -444,7 +445,7 @@ impl<'a> Cx<'a> {
         if matches!(node.kind, NodeKind::List(_)) {
             diagnostic = diagnostic.because(Cause::List);
         }
-        self.out.push(diagnostic);
+        self.out.push(pasted::wrong_shape(diagnostic, node));
     }
 }
 
@@ -758,13 +759,14 @@ impl<'n> Block<'n> {
                 );
             }
         }
-        for ((key, _), used) in self.entries.iter().zip(&self.used) {
+        for ((key, value), used) in self.entries.iter().zip(&self.used) {
             if *used || (table.name == "root" && key.name.starts_with("x-")) {
                 continue;
             }
             let place = cx.path();
             let diagnostic = suggest::unknown_field(key, &table, &place);
-            cx.out.push(diagnostic);
+            cx.out
+                .push(pasted::unknown_key(diagnostic, key, value, table.name));
         }
     }
 }

@@ -89,10 +89,12 @@ fn advice_followed_to_the_letter_mends_95_percent_of_the_cases() {
     // Any change to these would have to guess what the author meant, so none may be offered.
     let ambiguous = left
         .extract_if(.., |name| {
-            name == "G03-belongs-elsewhere" || name == "G32-far-from-everything"
+            name == "G03-belongs-elsewhere"
+                || name == "G32-far-from-everything"
+                || name == "G247-pasted-block"
         })
         .count();
-    assert_eq!(ambiguous, 2);
+    assert_eq!(ambiguous, 3);
     let all = all - ambiguous;
     let counts: Vec<_> = endings
         .iter()
@@ -105,15 +107,15 @@ fn advice_followed_to_the_letter_mends_95_percent_of_the_cases() {
     assert!(all > 100 && left.len() * 100 <= all * 5, "{left:?}");
 }
 
-const HEAD: &str =
+pub(crate) const HEAD: &str =
     "listeners: { web: 127.0.0.1:8080 }\nclusters: { app: { endpoints: [127.0.0.1:9001] } }\nroutes:\n";
 
-fn route(lines: &str) -> String {
+pub(crate) fn route(lines: &str) -> String {
     format!("{HEAD}  - cluster: app\n    {lines}\n")
 }
 
 /// Messages about a file, and the file after the first change.
-fn advised(text: &str) -> (String, String) {
+pub(crate) fn advised(text: &str) -> (String, String) {
     let scratch = tempfile::tempdir().expect("a folder");
     let path = scratch.path().join("bellwether.yaml");
     fs::write(&path, text).expect("a file");
@@ -241,8 +243,6 @@ fn no_change_gives_a_key_another_meaning_or_drops_it() {
 #[test]
 fn other_habits_are_mended_by_the_printed_changes() {
     for text in [
-        "port: 8080\nproxy_pass: http://localhost:3000\n",
-        "stream:\n  server:\n    listen: 5433\n    proxy_pass: 127.0.0.1:5432\n",
         "listeners:\n  - port: 8443\n    ssl: on\n    ssl_certificate: a.pem\n    ssl_certificate_key: a.pem\n\
          routes:\n  - proxy_pass: http://localhost:3000\n",
         &route("auth_basic: Restricted\n    auth_basic_user_file: a.pem"),
@@ -323,9 +323,7 @@ fn what_may_behave_differently_is_an_example_and_no_fix() {
         "proxy_set_header: X-Path $uri",
         "match: { path: /a/* }",
     ];
-    let open_in_nginx =
-        "listen: 8080\nlocations: [{ path: /, allow: 10.0.0.0/8, proxy_pass: 'http://a:1' }]\n";
-    for text in lines.map(route).into_iter().chain([open_in_nginx.to_owned()]) {
+    for text in lines.map(route) {
         let (output, _) = advised(&text);
         assert!(
             output.contains("= example") && !output.contains("= fix"),

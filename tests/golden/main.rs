@@ -12,6 +12,7 @@
 
 mod advice;
 mod follow;
+mod pasted;
 mod secrets;
 mod tables;
 
@@ -260,6 +261,24 @@ fn the_table_of_jobs_is_current() {
     }
     for (words, why) in jobs::NEEDLESS {
         writeln!(page, "| {} | | not needed: {why} |", keys(words)).expect("infallible");
+    }
+    page += "\n## Blocks and directives that are only explained\n\n\
+        `check` suggests no change for these, because no single line does their job here.\n\n\
+        | nginx or HAProxy | here |\n|---|---|\n";
+    for (words, what) in jobs::EXPLAINED {
+        // After these names, the underscore stands for the space before the first argument.
+        let spaced = [
+            "http-request_",
+            "http-response_",
+            "timeout_",
+            "stats_",
+            "mode_",
+            "allow_",
+        ];
+        let names = spaced.iter().fold(keys(words), |names, start| {
+            names.replace(start, &start.replace('_', " "))
+        });
+        writeln!(page, "| {names} | {what} |").expect("infallible");
     }
     if let Some(difference) = compare(&path, &page) {
         panic!("run `BLESS=1 cargo test --test golden`\n{difference}");

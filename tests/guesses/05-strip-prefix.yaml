@@ -1,5 +1,5 @@
 # /api/users reaches the API as /users; the rest goes to the web server.
-listen: 8080
+listeners: { web: ":8080" }
 routes:
   - location: /api/*
     rewrite: ^/api/(.*)$ /$1 break

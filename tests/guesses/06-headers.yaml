@@ -1,6 +1,6 @@
 # Set request headers, add a response header and hide another.
-listen: 8080
-locations:
+listeners: { web: ":8080" }
+routes:
   - path: /
     proxy_pass: http://127.0.0.1:9001
     proxy_set_header:

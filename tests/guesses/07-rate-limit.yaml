@@ -1,6 +1,6 @@
 # Limit each client address on the login page.
-listen: 8080
-locations:
+listeners: { web: ":8080" }
+routes:
   - path: /login
     limit_req:
       key: $binary_remote_addr

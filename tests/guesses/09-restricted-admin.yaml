@@ -1,6 +1,6 @@
 # Only the office network may use /admin; /health is answered by the proxy.
-listen: 8080
-locations:
+listeners: { web: ":8080" }
+routes:
   - path: /admin
     allow: 10.0.0.0/8
     deny: all

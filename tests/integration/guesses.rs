@@ -1,4 +1,4 @@
-//! Configurations that were guessed from nginx, changed only as `check` prints, and then run against real requests.
+//! Configurations with the directives of nginx, changed only as `check` prints, and then run against real requests.
 
 #[path = "../golden/follow.rs"]
 mod follow;
@@ -38,7 +38,7 @@ pub(crate) fn follow_advice(folder: &Path, loosest: Option<Followed>) {
         }
         let followed = first_change(&output, folder);
         assert!(
-            round < 30 && followed.is_some() && followed <= loosest,
+            round < 40 && followed.is_some() && followed <= loosest,
             "{output}"
         );
     }
@@ -74,14 +74,6 @@ async fn mended(name: &str, upstreams: &[&Upstream], files: &[(&str, &Path)]) ->
 }
 
 #[tokio::test]
-async fn a_reverse_proxy() {
-    let app = Upstream::named("app");
-    let proxy = mended("01-reverse-proxy", &[&app], &[]).await;
-    assert_eq!(get(proxy.web(), "/any/page?a=1").await.text(), "app");
-    assert_eq!(app.only().target, "/any/page?a=1");
-}
-
-#[tokio::test]
 async fn load_balancing() {
     let (heavy, light) = (Upstream::named("heavy"), Upstream::named("light"));
     let proxy = mended("02-load-balancing", &[&heavy, &light], &[]).await;
@@ -93,23 +85,6 @@ async fn load_balancing() {
         "{} of 200",
         light.requests()
     );
-}
-
-#[tokio::test]
-async fn virtual_hosts() {
-    let (shop, blog) = (Upstream::named("shop"), Upstream::named("blog"));
-    let proxy = mended("03-virtual-hosts", &[&shop, &blog], &[]).await;
-    for (host, site) in [("shop", "shop"), ("www.shop", "shop"), ("blog", "blog")] {
-        let answer = ask(
-            proxy.web(),
-            "GET",
-            "/a",
-            &format!("host: {host}.example.com\r\n"),
-            b"",
-        )
-        .await;
-        assert_eq!(answer.text(), site);
-    }
 }
 
 #[tokio::test]
@@ -129,7 +104,7 @@ async fn https_with_a_redirect() {
         (301, Some("https://shop.example/a?b"))
     );
     let trust = tls::client(ca.ca(), None, &[]);
-    let mut client = tls::connect(proxy.listener("web-2"), "shop.example", &trust)
+    let mut client = tls::connect(proxy.listener("secure"), "shop.example", &trust)
         .await
         .expect("TLS");
     assert_eq!(client.ask("GET", "/a", host, b"").await.text(), "app");

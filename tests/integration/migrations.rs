@@ -315,8 +315,7 @@ macro_rules! same_behaviour {
 }
 
 same_behaviour! {
-    fixes_keep_the_choice_of_a_location: "fixes/locations",
-    fixes_keep_the_choice_of_a_server: "fixes/hosts",
+    fixes_keep_paths_and_responses: "fixes/paths",
     fixes_keep_restrictions: "fixes/access",
     fixes_keep_headers_and_bodies: "fixes/messages",
     fixes_keep_the_rules_and_checks_of_haproxy: "fixes/haproxy",

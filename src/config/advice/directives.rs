@@ -3,7 +3,7 @@
 //! A value that is not understood completely is not translated; the example of its job is offered instead.
 
 use super::edit::TextEdit;
-use super::locations;
+use super::paths;
 use super::place::TreePlace;
 use crate::flow::{self, scalar};
 use crate::jobs::{self, JobValue};
@@ -29,6 +29,12 @@ pub(super) fn job(place: &TreePlace<'_>) -> Option<TextEdit> {
         JobValue::NotBuilt(_) | JobValue::Layout => return None,
         // In a cluster, a host or a path describes the service. As a condition it would take requests away from a route.
         _ if job.example.starts_with("match:") && block.table()?.name == "cluster" => return None,
+        // These only declare something that other directives use. As a default, the setting would apply to every route.
+        _ if block.parent.is_none()
+            && jobs::is_among(place.name(), "proxy_cache_path limit_req_zone userlist") =>
+        {
+            return None;
+        }
         JobValue::Forward => return forward(place),
         _ if job.example.starts_with("files:")
             && ["root", "alias"].iter().any(|key| block.node.get(key).is_some()) =>
@@ -76,7 +82,7 @@ pub(super) fn job(place: &TreePlace<'_>) -> Option<TextEdit> {
             .map(|words| entry.replace('@', &flow::one_or_list(&words))),
         JobValue::Location => Some(format!(
             "match: {{ {} }}",
-            locations::condition(place.name(), &place.node.words()?.join(" "))?
+            paths::condition(place.name(), &place.node.words()?.join(" "))?
         )),
         JobValue::Return => text.and_then(response),
         JobValue::Headers(entry) => headers(place.node, entry),
@@ -151,7 +157,7 @@ fn files(route: &TreePlace<'_>) -> Option<TextEdit> {
         removals = removals.and(other.remove()?);
     }
     let rewrite = match folder.name() {
-        "alias" => format!("rewrite: {{ {} }}", locations::replace_prefix(route.node, "/")?),
+        "alias" => format!("rewrite: {{ {} }}", paths::replace_prefix(route.node, "/")?),
         _ => String::new(),
     };
     Some(
@@ -243,7 +249,7 @@ pub(super) fn forward(place: &TreePlace<'_>) -> Option<TextEdit> {
         {
             return None;
         }
-        rewrite.push(locations::replace_prefix(route, path)?);
+        rewrite.push(paths::replace_prefix(route, path)?);
     }
     if place.name() == "proxy_pass" && !sets_host(route) {
         let sent = if host.starts_with("unix:") {
@@ -339,7 +345,7 @@ pub(super) fn block_for_text(place: &TreePlace<'_>) -> Option<String> {
     let text = place.node.text()?;
     let entries = match (place.name(), place.node.words()?.as_slice()) {
         (_, ["on" | "yes" | "true"]) if place.table()?.short_true => return Some("true".to_owned()),
-        ("match", _) if text.starts_with(['/', '^', '=', '~']) => locations::condition("match", text)?,
+        ("match", _) if text.starts_with(['/', '^', '=', '~']) => paths::condition("match", text)?,
         ("match", _) => rule(text)?,
         ("redirect", [url]) => redirect(url)?,
         ("rate_limit", [rate]) if rate.starts_with(|c: char| c.is_ascii_digit()) => {
@@ -424,12 +430,12 @@ fn headers(node: &Node, entry: &str) -> Option<String> {
     let mut set = Vec::new();
     let mut removed = Vec::new();
     for (name, value) in header_pairs(node)? {
-        let ours = jobs::templates(unquoted(
+        let ours = jobs::templates(&jobs::replace_samples(unquoted(
             value
                 .strip_suffix(" always")
                 .filter(|_| !is_request)
                 .unwrap_or(value),
-        ));
+        )));
         match is_request {
             true if is_sent_anyway(name, value) => {}
             true if name.eq_ignore_ascii_case("host") => {
@@ -517,7 +523,7 @@ fn rule(text: &str) -> Option<String> {
     let condition = |part: &str| {
         let (name, value) = part.trim().strip_suffix("`)")?.split_once("(`")?;
         if name == "PathPrefix" && !value.contains('`') {
-            return locations::condition("prefix", value);
+            return paths::condition("prefix", value);
         }
         let keys = [
             ("Host", "host"),
@@ -544,7 +550,12 @@ fn certificate(place: &TreePlace<'_>) -> Option<TextEdit> {
         block.child("ssl_certificate")?,
         block.child("ssl_certificate_key")?,
     );
-    let edit = put(&cert, "listener", &tls(&[certificate_of(block.node)?]))?.and(key.remove()?);
+    let tls = format!(
+        "tls: {{ certificates: [{{ cert: {}, key: {} }}] }}",
+        flow::line(cert.node),
+        flow::line(key.node)
+    );
+    let edit = put(&cert, "listener", &tls)?.and(key.remove()?);
     match block.child("ssl").filter(is_on) {
         Some(switch) => Some(edit.and(switch.remove()?)),
         None => Some(edit),
@@ -558,18 +569,4 @@ pub(super) fn ssl_switch(place: &TreePlace<'_>) -> Option<TextEdit> {
 
 fn is_on(place: &TreePlace<'_>) -> bool {
     matches!(place.node.text(), Some("on" | "true" | "yes"))
-}
-
-/// The certificate that a block of nginx names.
-pub(super) fn certificate_of(block: &Node) -> Option<String> {
-    let (cert, key) = (block.get("ssl_certificate")?, block.get("ssl_certificate_key")?);
-    Some(format!(
-        "{{ cert: {}, key: {} }}",
-        flow::line(cert),
-        flow::line(key)
-    ))
-}
-
-pub(super) fn tls(certificates: &[String]) -> String {
-    format!("tls: {{ certificates: [{}] }}", certificates.join(", "))
 }

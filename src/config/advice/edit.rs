@@ -12,8 +12,6 @@ use crate::yaml::{Key, Node, NodeKind};
 pub(super) struct TextEdit {
     pub(super) splices: Vec<(Span, String)>,
     pub(super) kind: EditKind,
-    /// What behaves differently after the edit.
-    pub(super) difference: Option<&'static str>,
 }
 
 /// Relation of an edit to what the file says.

@@ -5,6 +5,7 @@
 //! is taken out of the message.
 //!
 //! A trial proves only that the result is valid. Whether it also does what another proxy does, `equivalence.rs` decides.
+//! Whole blocks of other proxies get no edit, and `pasted.rs` explains each of their lines instead.
 //!
 //! Invariants: no file is written; problems are neither added nor removed, so the exit code stays; all trials together
 //! cost at most [`BUDGET`].
@@ -13,10 +14,10 @@ mod directives;
 mod draft;
 mod edit;
 mod equivalence;
-mod locations;
+pub(crate) mod pasted;
+mod paths;
 mod place;
 mod remedies;
-mod servers;
 mod suggested;
 
 use similar::{Algorithm, DiffTag};
@@ -91,9 +92,6 @@ pub fn advise(
         if let Some(mended) = mended.as_ref().filter(|mended| mended.kind == EditKind::Layout) {
             open.retain(|number| mended.draft.problem(*number).is_some());
         }
-        if let Some(difference) = mended.as_ref().and_then(|mended| mended.difference) {
-            problem.note = Some(difference.to_owned());
-        }
         let fix = mended.map(|mended| mended.fix(&first));
         // One change can mend several problems, and must not be made twice.
         if let Some(fix) = fix.filter(|fix| !fix.changes.is_empty() && !fixes.contains(fix)) {
@@ -115,7 +113,6 @@ struct MendedDraft {
     kind: EditKind,
     /// True if the edit is one that the diagnostic suggests.
     is_as_worded: bool,
-    difference: Option<&'static str>,
 }
 
 impl MendedDraft {
@@ -126,7 +123,7 @@ impl MendedDraft {
             .iter()
             .filter(|(number, _)| *number >= first.next);
         Fix {
-            is_example: matches!(self.kind, EditKind::Example | EditKind::Guess) || self.difference.is_some(),
+            is_example: matches!(self.kind, EditKind::Example | EditKind::Guess),
             uncovers: new.filter(|(_, problem)| problem.is_error()).count(),
             changes: changes(&first.sources, &self.draft.sources),
         }
@@ -164,7 +161,6 @@ impl AdviceTrials<'_> {
                 draft,
                 kind,
                 is_as_worded,
-                difference: edit.difference,
             })
         })
     }

@@ -3,7 +3,7 @@
 use super::draft::Draft;
 use super::edit::{EditKind, TextEdit};
 use super::place::{TreePlace, line_around};
-use super::{directives, equivalence, locations, servers};
+use super::{directives, equivalence, pasted, paths};
 use crate::Cause;
 use crate::diagnostic::{Diagnostic, Span};
 use crate::table::FieldType;
@@ -21,6 +21,9 @@ pub(super) fn edits(draft: &Draft, problem: &Diagnostic) -> Vec<TextEdit> {
         let place = list
             .filter(|_| problem.cause == Some(Cause::List))
             .unwrap_or(&place);
+        if pasted::needs_work_by_hand(problem, place.node) {
+            return Vec::new();
+        }
         let other = problem
             .secondary
             .first()
@@ -110,8 +113,6 @@ fn corrections(
         "E0209" => vec![directives::pair_of_keys(place)],
         "E0207" => vec![
             directives::pair_of_keys(place),
-            servers::layout(place),
-            translated(servers::stream(place)),
             translated(directives::ssl_switch(place)),
             translated(directives::job(place)),
             // Where a job could not be translated, its other name alone does not do it.
@@ -138,7 +139,7 @@ fn corrections(
             place
                 .node
                 .text()
-                .and_then(|text| place.swap(&locations::condition("path", text)?))
+                .and_then(|text| place.swap(&paths::condition("path", text)?))
                 .map(TextEdit::guess),
         ],
         "W0501" => vec![other.and_then(|other| place.inside("route")?.move_before(other.inside("route")?))],
@@ -247,7 +248,7 @@ fn renamed(problem: &Diagnostic, place: &TreePlace<'_>) -> Option<TextEdit> {
         return None;
     };
     if ours == "path_regex" && place.name() != "safe_regex" {
-        return place.swap(&locations::condition(place.name(), place.node.text()?)?);
+        return place.swap(&paths::condition(place.name(), place.node.text()?)?);
     }
     let value = directives::value_with_unit(place);
     match ours.split_once('.') {

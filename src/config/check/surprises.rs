@@ -2,7 +2,8 @@
 //!
 //! Files rely on their meaning, and pipelines on `check --strict`, so these are notices: `check` says what holds and
 //! which line to write, and its exit code does not depend on them. The exception is a condition of a restriction, which leaves
-//! requests unprotected if it matches too little: see [`super::restrictions`]. So is a [forgeable header](super::forged_identity).
+//! requests unprotected if it matches too little: see [`super::restrictions`]. So are a [forgeable header](super::forged_identity)
+//! and a sample of HAProxy.
 
 use super::super::cluster::Cluster;
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
@@ -340,6 +341,10 @@ fn written_for_search(
 
 /// Variables in texts that are sent as they are.
 fn texts(route: &Route, out: &mut Diagnostics) {
+    let of_files = route.files.iter().filter_map(|files| files.headers.as_ref());
+    for (_, value) in of_files.flat_map(|map| map.iter()) {
+        sample(value.span, out);
+    }
     if let Some(response) = &route.direct_response {
         values(response.headers.as_ref(), out);
         // A body can hold prices, scripts and styles, so only well-known variables count.
@@ -350,6 +355,7 @@ fn texts(route: &Route, out: &mut Diagnostics) {
             .for_each(|body| template(body.span, out));
     }
     if let Some(redirect) = &route.redirect {
+        redirect.url.iter().for_each(|url| sample(url.span, out));
         redirect
             .host
             .iter()
@@ -396,7 +402,31 @@ fn literal(variable: &str, at: Span, label: impl Into<Advice>) -> Diagnostic {
     }
 }
 
+/// W0647: a sample of HAProxy. It is a warning, because a service may trust a header such as `x-real-ip` that has one.
+fn sample(at: Span, out: &mut Diagnostics) {
+    let raw = out.sources.slice(at);
+    let written = raw.contains('%').then(|| flow::parse(raw)).flatten();
+    let Some(text) = written.as_ref().and_then(|node| node.text()) else {
+        return;
+    };
+    let Some(sample) = jobs::samples(text).next() else {
+        return;
+    };
+    let warning = Diagnostic::warning(
+        "W0647",
+        format!("`{sample}` is HAProxy's syntax, so it is sent literally"),
+    );
+    let ours = jobs::replace_samples(text);
+    out.push(match jobs::samples(&ours).next() {
+        None => warning.at(at, advice!("write " YamlSample("{}", flow::scalar(&ours)))),
+        Some(unknown) => warning
+            .at(at, format!("no equivalent of `{unknown}` is known"))
+            .help("docs/paths.md lists the fields, such as {client_ip}, {uri} and {header:NAME}"),
+    });
+}
+
 fn template(at: Span, out: &mut Diagnostics) {
+    sample(at, out);
     let raw = out.sources.slice(at);
     let is_foreign =
         |variable: &&str| variable.contains(['$', '.', ':']) && !variable.starts_with("{header:");

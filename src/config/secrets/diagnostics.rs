@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Bound;
 
 use super::{Mask, STARS, SecretPart, SecretValue, credentials};
+use crate::advice::pasted;
 use crate::diagnostic::{Diagnostic, Diagnostics, FileId, Fix, SourceFiles, Span};
 
 /// Greatest number of secrets at one position that are taken apart.
@@ -94,11 +95,31 @@ fn written_credentials(found: &Diagnostics) -> BTreeSet<Span> {
             .iter()
             .filter_map(|problem| random_value(problem, &found.sources)),
     );
+    for problem in found.iter().filter(|problem| pasted::names_lines(problem)) {
+        for label in &problem.secondary {
+            spans.extend(in_pasted_line(label.span, &found.sources).unwrap_or_default());
+        }
+    }
     let parts = |span: Span| {
         let parts = literal_parts(found.sources.slice(span)).into_iter();
         parts.map(move |(from, to)| span.part(from, to))
     };
     spans.into_iter().flat_map(parts).collect()
+}
+
+/// The credentials of the pasted directive that begins at a position. It need not have the colon of YAML.
+fn in_pasted_line(at: Span, sources: &SourceFiles) -> Option<Vec<Span>> {
+    let source = sources.of(at)?;
+    // A generated file can be one long line, of which only the part near the label is shown.
+    let rest = source.text.get(at.start()..source.floor(at.start() + LONGEST))?;
+    let directive = rest.split(['\r', '\n']).next()?;
+    let found = credentials::in_directive(directive.trim_end_matches([';', ' ', '}']));
+    Some(
+        found
+            .iter()
+            .map(|range| at.part(range.start, range.end))
+            .collect(),
+    )
 }
 
 /// The value of an unknown key, if it looks like a credential. Its name may be one that nobody has thought of.
