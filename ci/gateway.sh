@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# The controller for Gateway API and the mesh on a real Kubernetes node, with the debug executables that ci/test.sh has built.
+# The controller for Gateway API and the mesh on a real Kubernetes node, with the debug executables that `ci/test.sh --all` has built.
 # Arguments go to tests/kubernetes/gateway.py, or after `drills` to drills.py. Without any, the quick parts of both run.
 # GATEWAY_API_DATA is a folder with `crd` and `conformance` of Gateway API.
 set -euo pipefail

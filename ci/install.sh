@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs what the tests need and is not here yet; ci/test.sh begins with it. Nothing that is here is touched, nothing is left
-# running.
+# Installs what the tests need and is not here yet; `ci/test.sh --all` begins with it. Nothing that is here is touched, nothing
+# is left running.
 #
 # Required: a Rust toolchain, and a C compiler (TLS). Wanted by some tests: nginx, Node, Flask, PHP, Tomcat,
 # redis, etcd, Consul, PostgreSQL, curl, and `script` for a terminal; each says what it misses.
