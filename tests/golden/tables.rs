@@ -140,15 +140,16 @@ impl Bench {
 
     /// True if two configurations compile differently, in a part that does not differ from run to run.
     fn differ(&self, one: &Value, other: &Value) -> bool {
+        let (before, changed) = (self.described(one), self.described(other));
+        if before.len() != changed.len() {
+            return true;
+        }
+        let mut places: Vec<usize> = (0..before.len()).filter(|&at| before[at] != changed[at]).collect();
         // Such a part, like a time, can be equal in two runs by chance.
         (0..2).all(|_| {
-            let (before, changed) = (self.described(one), self.described(other));
-            before.len() != changed.len()
-                || before
-                    .iter()
-                    .zip(self.described(one))
-                    .zip(changed)
-                    .any(|((a, again), b)| *a == again && *a != b)
+            let again = self.described(one);
+            places.retain(|&at| again.get(at) == Some(&before[at]));
+            !places.is_empty()
         })
     }
 

@@ -313,6 +313,9 @@ async fn scenario_21_checks_are_spread_and_traffic_replaces_none() {
         .collect();
     let addresses: Vec<_> = upstreams.iter().map(Upstream::address).collect();
     let many = proxy(&with("", "    health_check: /healthz\n", &addresses)).await;
+    // The first checks are all sent at once, and on a busy machine they arrive late.
+    let checked = |upstream: &Upstream| upstream.connections() > 0;
+    eventually("the first checks", || upstreams.iter().all(checked)).await;
     let begun = started.elapsed().as_secs() + 1;
     eventually("ten seconds of checks", || {
         started.elapsed().as_secs() > begun + 10

@@ -151,6 +151,10 @@ proptest! {
             prop_assert!(name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.')), "{name}");
         }
     }
+}
+
+proptest! {
+    #![proptest_config(support::runs(48))]
 
     #[test]
     fn a_bad_route_or_policy_changes_no_other_route(world in precedence::world(), damages in damages(3)) {
