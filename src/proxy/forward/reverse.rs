@@ -1,5 +1,8 @@
 //! Changes the addresses in the response to a rewritten request; see [`bellwether_message::reverse`].
 
+use std::slice;
+use std::sync::Arc;
+
 use http::uri::Authority;
 use http::{Method, Uri, header};
 
@@ -14,8 +17,8 @@ use bellwether_message::redirect::{Redirect, RedirectedRequest};
 use bellwether_message::reverse::{ReverseRewrite, SiteRoutes};
 use bellwether_message::rewrite::Rewrite;
 use bellwether_message::template::TemplateValues;
-use bellwether_route::{PathMatch, RequestView};
-use bellwether_snapshot::{Action, Route};
+use bellwether_route::{MatchSettings, Mismatch, PathMatch, RequestView};
+use bellwether_snapshot::{Action, Listener, Route};
 
 /// Changes the headers of the response to `sent`.
 #[cold]
@@ -49,6 +52,9 @@ pub(crate) fn apply(
         .endpoint()
         .and_then(|endpoint| endpoint.authority.to_str().ok()))
     .unwrap_or("");
+    let secure_url = (!cx.is_secure())
+        .then(|| redirect_to_https(response, entered.host()))
+        .flatten();
     ReverseRewrite {
         mode,
         prefix,
@@ -61,9 +67,11 @@ pub(crate) fn apply(
         is_over_tls: cx.cluster_in_use().is_some_and(|cluster| cluster.tls.is_some()),
         site: &Site {
             view,
+            listeners: next_listeners(view, secure_url.as_ref()),
             route,
             matched,
             values: &values,
+            to_https: secure_url.is_some(),
             next: RequestView {
                 host: entered.host(),
                 path: "/",
@@ -79,18 +87,61 @@ pub(crate) fn apply(
     .apply(response);
 }
 
-/// The routes of the site. In doubt a path counts as served, so that it stays as the service has written it.
+/// The routes that the client can reach under the host of its request. In doubt a path counts as served, so that it stays as the service has written it.
 struct Site<'a> {
     view: &'a ConnectionView,
+    listeners: &'a [Arc<Listener>],
     route: &'a Route,
     /// Prefix by which the route has matched.
     matched: Option<&'a str>,
     values: &'a TemplateValues<'a>,
+    /// True if the response redirects the client from HTTP to HTTPS.
+    to_https: bool,
     /// A further request of the client.
     next: RequestView<'a>,
 }
 
 impl Site<'_> {
+    /// True if a request for this normalised path can reach a route of the listener that serves it without the rewritten prefix.
+    fn serves_at(&self, listener: &Listener, path: &str, is_cookie: bool) -> bool {
+        // The headers of the next request are unknown, and those that the service got may name another host.
+        let next = RequestView {
+            path,
+            headers: &Headers::new(),
+            is_https: self.next.is_https || self.to_https,
+            ..self.next
+        };
+        let routes = (0..).map_while(|index| {
+            Some((
+                listener.table.settings(index)?,
+                listener.route_at(&self.view.snapshot, Some(index))?,
+            ))
+        });
+        for (conditions, other) in routes.filter(|(conditions, _)| is_for_host(conditions, &next)) {
+            let serves = match &other.action {
+                _ if other.name == self.route.name => {
+                    (other.path.matched_prefix(path)).is_some_and(|prefix| Some(prefix) != self.matched)
+                }
+                Action::Direct(direct) if direct.status().as_u16() >= 400 => false,
+                Action::Redirect(redirect)
+                    if conditions.path.matches("/") && self.stays_here(redirect, &conditions.path, path) =>
+                {
+                    // After a redirect to the other scheme, the client reaches the routes below this one.
+                    if conditions.is_https.is_some() {
+                        continue;
+                    }
+                    false
+                }
+                _ if is_cookie => may_match_below(&conditions.path, path),
+                _ => conditions.path.matches(path),
+            };
+            if serves || takes_all(conditions, &next, is_cookie) {
+                return serves;
+            }
+        }
+        false
+    }
+
     /// True if a redirect of the whole site leads from this path to the same one on the client's host, as that to HTTPS does, or
     /// back to the service. A redirect that is written for exactly this path is meant to be followed, wherever it leads.
     fn stays_here(&self, redirect: &Redirect, condition: &PathMatch, path: &str) -> bool {
@@ -131,35 +182,43 @@ impl SiteRoutes for Site<'_> {
         let Ok(path) = path::normalise(written.unwrap_or("/")) else {
             return true;
         };
-        let snapshot = &self.view.snapshot;
-        let mut routes = snapshot.listeners.iter().flat_map(|listener| {
-            (0..).map_while(|index| {
-                Some((
-                    listener.table.settings(index)?,
-                    listener.route_at(snapshot, Some(index))?,
-                ))
-            })
-        });
-        routes.any(|(conditions, other)| match &other.action {
-            _ if other.name == self.route.name => {
-                (other.path.matched_prefix(&path)).is_some_and(|prefix| Some(prefix) != self.matched)
-            }
-            Action::Direct(direct) if direct.status().as_u16() >= 400 => false,
-            Action::Redirect(redirect)
-                if conditions.path.matches("/") && self.stays_here(redirect, &conditions.path, &path) =>
-            {
-                false
-            }
-            // `Domain` can give a cookie to other hosts.
-            _ if is_cookie => may_match_below(&conditions.path, &path),
-            // Only host and path are known of the next request.
-            _ => {
-                let hosts = &conditions.hosts;
-                conditions.path.matches(&path)
-                    && (hosts.is_empty() || hosts.iter().any(|host| host.matches(self.next.host)))
-            }
-        })
+        (self.listeners.iter()).any(|listener| self.serves_at(listener, &path, is_cookie))
     }
+}
+
+/// The target of a redirect that leads to HTTPS on this host.
+fn redirect_to_https(response: &Headers, host: &str) -> Option<Uri> {
+    let location = response.get(header::LOCATION)?.as_str()?;
+    let url: Uri = location
+        .starts_with("https://")
+        .then(|| location.parse().ok())??;
+    let is_own = (host.parse::<Authority>().ok()?.host()).eq_ignore_ascii_case(url.host()?);
+    is_own.then_some(url)
+}
+
+/// The listeners that can receive the client's next request. That is its own, unless the response redirects it to HTTPS.
+fn next_listeners<'a>(view: &'a ConnectionView, secure_url: Option<&Uri>) -> &'a [Arc<Listener>] {
+    let secure = (secure_url.and_then(|url| view.snapshot.listener_for(url)))
+        .filter(|listener| listener.tls.is_some() || listener.sni.is_some());
+    // A subrequest has no listener, and its response may reach a client of any of them.
+    (secure.or(view.listener())).map_or(&view.snapshot.listeners, slice::from_ref)
+}
+
+/// False if the conditions rule out the host of `next`.
+fn is_for_host(conditions: &MatchSettings, next: &RequestView<'_>) -> bool {
+    let names_host = conditions.headers.iter().any(|(name, _)| name == header::HOST);
+    (conditions.hosts.is_empty() || conditions.hosts.iter().any(|host| host.matches(next.host)))
+        && !(names_host && (conditions.mismatches(next)).contains(&Mismatch::Header(header::HOST)))
+}
+
+/// True if the conditions match every request of this client for the path of `next`, whatever its method, headers and query.
+/// For a cookie, they must also match all paths below it.
+fn takes_all(conditions: &MatchSettings, next: &RequestView<'_>, is_cookie: bool) -> bool {
+    (!is_cookie || matches!(conditions.path, PathMatch::Any | PathMatch::Prefix(_)))
+        && conditions.methods.is_empty()
+        && conditions.query.is_empty()
+        && conditions.headers.iter().all(|(name, _)| name == header::HOST)
+        && conditions.mismatch(next).is_none()
 }
 
 /// False if a condition certainly takes neither this path nor one below it.

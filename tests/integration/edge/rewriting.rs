@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 
 use super::{config, get};
 use crate::support::client::{Answer, ask};
+use crate::support::pki::Authority;
 use crate::support::proxy::proxy;
 use crate::support::upstream::Upstream;
 
@@ -100,6 +101,85 @@ async fn addresses_that_work_as_they_are_stay() {
         let answer = get(&proxy, asked, &format!("x-to: {sent}\r\n")).await;
         assert_eq!(location(&answer), expected);
         assert_eq!(answer.fields.all("set-cookie")[0], "a=1; Path=/admin");
+    }
+}
+
+#[tokio::test]
+async fn routes_that_the_client_cannot_reach_change_nothing() {
+    let app = redirecting();
+    let site = |before: &str, own: &str, after: &str| {
+        format!(
+            "listeners: {{ web: '127.0.0.1:0', internal: '127.0.0.1:0' }}\nroutes: [{before} {own}, {after}]\n\
+             clusters: {{ app: {{ endpoints: ['{}'] }} }}\n",
+            app.address()
+        )
+    };
+    let at_root =
+        "{ match: { host: test.example, path_prefix: / }, rewrite: { path_prefix: /admin/ }, cluster: app }";
+    let below = "{ match: { path_prefix: /shop }, rewrite: { path_prefix: / }, cluster: app }";
+    let (root, prefixed) = (("/cart", "/"), ("/shop/admin/cart", "/shop/admin"));
+    let proxy = proxy(&site("", at_root, "")).await;
+    for (before, own, after, (target, cookie)) in [
+        (
+            "{ match: { host: blog.example }, cluster: app },",
+            at_root,
+            "",
+            root,
+        ),
+        (
+            "{ match: { headers: { host: blog.example } }, cluster: app },",
+            at_root,
+            "",
+            root,
+        ),
+        ("{ listeners: internal, cluster: app },", at_root, "", root),
+        ("", at_root, "{ cluster: app }", root),
+        (
+            "",
+            below,
+            "{ match: { host: test.example }, direct_response: { status: 404 } }, { cluster: app }",
+            prefixed,
+        ),
+        // Requests with another method get past the 404, so the last route can be reached.
+        (
+            "",
+            below,
+            "{ match: { method: GET }, direct_response: { status: 404 } }, { cluster: app }",
+            ("/admin/cart", "/admin"),
+        ),
+    ] {
+        proxy.reload(&site(before, own, after)).await;
+        let answer = get(&proxy, "/shop/", "x-to: /admin/cart\r\n").await;
+        assert_eq!(location(&answer), target, "{before}{after}");
+        let cookies = answer.fields.all("set-cookie");
+        assert_eq!(cookies[0], format!("a=1; Path={cookie}"), "{before}{after}");
+    }
+}
+
+#[tokio::test]
+async fn a_redirect_to_https_is_judged_by_the_routes_of_the_tls_listener() {
+    let app = redirecting();
+    let mut authority = Authority::new("ca");
+    let issued = authority.issue("shop", &["test.example"]);
+    let (cert, key) = (issued.cert.display(), issued.key.display());
+    let secure =
+        format!("{{ address: '127.0.0.1:0', tls: {{ certificates: [{{ cert: {cert}, key: {key} }}] }} }}");
+    let config = below("/shop", "", "", app.address())
+        .replace(
+            "{ match: { path: /login },",
+            "{ match: { path: /login }, listeners: secure,",
+        )
+        .replace(
+            "listeners: { web",
+            &format!("listeners: {{ secure: {secure}, web"),
+        );
+    let proxy = proxy(&config).await;
+    for (sent, expected) in [
+        ("https://test.example/login", "https://test.example/login"),
+        ("/login", "/shop/login"),
+    ] {
+        let answer = get(&proxy, "/shop/", &format!("x-to: {sent}\r\n")).await;
+        assert_eq!(location(&answer), expected);
     }
 }
 
