@@ -198,6 +198,16 @@ pub struct EndpointChoice {
     pub excluded: Option<String>,
 }
 
+/// The endpoints that a snapshot from a file lacks, because only a running proxy looks them up.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Unresolved {
+    /// Endpoints that are given by a host name.
+    pub names: Vec<EndpointChoice>,
+    /// Description of the source of service discovery, by the name of the cluster.
+    pub sources: BTreeMap<String, String>,
+}
+
 /// Explains a request with a snapshot. `now` is the time in a running proxy, and adds its learned state; none for a
 /// snapshot that was compiled from a file.
 ///
@@ -205,6 +215,20 @@ pub struct EndpointChoice {
 /// The question is invalid.
 pub fn explain(
     snapshot: &Snapshot,
+    question: &ExplainedRequest,
+    now: Option<Moment>,
+) -> Result<Explanation, QuestionError> {
+    explain_with(snapshot, &Unresolved::default(), question, now)
+}
+
+/// Like [`explain`], and assumes that the `unresolved` names and sources will provide endpoints.
+///
+/// # Errors
+/// The question is invalid.
+#[doc(hidden)]
+pub fn explain_with(
+    snapshot: &Snapshot,
+    unresolved: &Unresolved,
     question: &ExplainedRequest,
     now: Option<Moment>,
 ) -> Result<Explanation, QuestionError> {
@@ -257,7 +281,7 @@ pub fn explain(
     };
     // A client takes the name for its handshake from the address.
     let name = uri.host().unwrap_or(&host);
-    if let Some(result) = by_name(listener, snapshot, name, &host, peer) {
+    if let Some(result) = by_name(listener, snapshot, unresolved, name, &host, peer) {
         explanation.result = result;
         return Ok(explanation);
     }
@@ -308,14 +332,22 @@ pub fn explain(
     };
     match index {
         Some(index) => {
-            found(&mut explanation, snapshot, listener, &view, index);
+            found(&mut explanation, snapshot, unresolved, listener, &view, index);
             let path = spelling
                 .as_ref()
                 .and_then(OtherSpelling::path_to_rewrite)
                 .unwrap_or(view.path);
             let view = RequestView { path, ..view };
             if let Some(route) = listener.route_at(snapshot, Some(index)) {
-                place(&mut explanation, snapshot, route, &view, question, now);
+                place(
+                    &mut explanation,
+                    snapshot,
+                    unresolved,
+                    route,
+                    &view,
+                    question,
+                    now,
+                );
                 if let Some(now) = now {
                     ask_breakers(&mut explanation, snapshot, route, now);
                     ask_limits(&mut explanation, snapshot, route, &view, now);
@@ -383,6 +415,7 @@ fn add_other_services(
 fn by_name(
     listener: &Listener,
     snapshot: &Snapshot,
+    unresolved: &Unresolved,
     name: &str,
     host: &str,
     client: IpAddr,
@@ -411,7 +444,9 @@ fn by_name(
     );
     let names = clusters.join(" or ");
     let is_usable = |candidate: &EndpointChoice| candidate.excluded.is_none();
-    Some(match candidates(snapshot, &clusters).iter().any(is_usable) {
+    let is_discovered = clusters.iter().any(|name| unresolved.sources.contains_key(*name));
+    let has_endpoint = is_discovered || candidates(snapshot, unresolved, &clusters).iter().any(is_usable);
+    Some(match has_endpoint {
         true => format!("{by} would pass the bytes, {how}, to cluster {names}"),
         false => format!("would be reset: cluster {names} of {by} has no endpoint that may be used"),
     })
@@ -453,6 +488,7 @@ fn listener<'a>(
 fn found(
     explanation: &mut Explanation,
     snapshot: &Snapshot,
+    unresolved: &Unresolved,
     listener: &Listener,
     view: &RequestView<'_>,
     index: usize,
@@ -493,8 +529,8 @@ fn found(
         ActionView::Forward { clusters, .. } => {
             let used = clusters.iter().filter(|share| share.share > 0.0);
             let names: Vec<&str> = used.map(|share| share.cluster.as_str()).collect();
-            explanation.candidates = candidates(snapshot, &names);
-            explanation.result = sentence(&names, &explanation.candidates);
+            explanation.candidates = candidates(snapshot, unresolved, &names);
+            explanation.result = unresolved.sentence(&names, &explanation.candidates);
         }
     }
     explanation.route = Some(MatchedRoute {
@@ -510,14 +546,22 @@ fn found(
 fn place(
     explanation: &mut Explanation,
     snapshot: &Snapshot,
+    unresolved: &Unresolved,
     route: &Route,
     view: &RequestView<'_>,
     question: &ExplainedRequest,
     now: Option<Moment>,
 ) {
+    let Some(ActionView::Forward { clusters: shares, .. }) =
+        explanation.route.as_ref().map(|route| &route.action)
+    else {
+        return;
+    };
     let asked = |cluster: &&Arc<Cluster>| {
+        let is_used = (shares.iter()).any(|share| share.share > 0.0 && *share.cluster == *cluster.name);
         let mut candidates = explanation.candidates.iter();
         candidates.any(|candidate| *candidate.cluster == *cluster.name)
+            || (is_used && unresolved.sources.contains_key(&*cluster.name))
     };
     let clusters: Vec<_> = snapshot.clusters.iter().filter(asked).collect();
     if clusters.iter().all(|cluster| cluster.leadership.is_none()) {
@@ -556,9 +600,9 @@ fn place(
         [only] if names.len() == 1 && only.asked.is_empty() => match now {
             Some(_) => format!("would go to no endpoint now: {}", only.why),
             None if only.operation == "write" => format!("would be sent to the leader of {}", only.cluster),
-            None => sentence(&names, &explanation.candidates),
+            None => unresolved.sentence(&names, &explanation.candidates),
         },
-        _ => sentence(&names, &explanation.candidates),
+        _ => unresolved.sentence(&names, &explanation.candidates),
     };
 }
 
@@ -649,31 +693,31 @@ fn ask_breakers(explanation: &mut Explanation, snapshot: &Snapshot, route: &Rout
     }
 }
 
-fn candidates(snapshot: &Snapshot, clusters: &[&str]) -> Vec<EndpointChoice> {
+fn candidates(snapshot: &Snapshot, unresolved: &Unresolved, clusters: &[&str]) -> Vec<EndpointChoice> {
     let mut candidates = Vec::new();
     let clusters = clusters
         .iter()
         .filter_map(|name| snapshot.clusters.iter().find(|cluster| &*cluster.name == *name));
     for cluster in clusters {
         let priorities = cluster.endpoints.iter().filter(|endpoint| endpoint.is_usable());
-        let first = priorities.map(|endpoint| endpoint.priority).min();
-        for endpoint in &cluster.endpoints {
-            let excluded = if endpoint.weight == 0 {
-                Some("its weight is 0".to_owned())
-            } else if let Some(why) = why_not(endpoint) {
-                Some(why)
-            } else if Some(endpoint.priority) != first {
-                Some("endpoints of a lower priority number are available".to_owned())
-            } else {
-                None
-            };
-            candidates.push(EndpointChoice {
-                cluster: cluster.name.to_string(),
-                address: endpoint.label.to_string(),
-                weight: endpoint.weight,
-                priority: endpoint.priority,
-                excluded,
-            });
+        let named = (unresolved.names.iter()).filter(|named| *named.cluster == *cluster.name);
+        let first = (priorities.map(|endpoint| endpoint.priority))
+            .chain(named.clone().map(|named| named.priority))
+            .min();
+        let known = cluster.endpoints.iter().map(|endpoint| EndpointChoice {
+            cluster: cluster.name.to_string(),
+            address: endpoint.label.to_string(),
+            weight: endpoint.weight,
+            priority: endpoint.priority,
+            excluded: why_not(endpoint),
+        });
+        for mut candidate in known.chain(named.cloned()) {
+            if candidate.weight == 0 {
+                candidate.excluded = Some("its weight is 0".to_owned());
+            } else if candidate.excluded.is_none() && Some(candidate.priority) != first {
+                candidate.excluded = Some("endpoints of a lower priority number are available".to_owned());
+            }
+            candidates.push(candidate);
         }
     }
     candidates
@@ -684,6 +728,28 @@ fn why_not(endpoint: &Endpoint) -> Option<String> {
     let availability = endpoint.state.availability();
     let objections = health::objections(&endpoint.state.arbiter.grounds())?;
     Some(format!("{}: {objections}", availability.state().name()))
+}
+
+impl Unresolved {
+    /// The result for clusters of which some may get their endpoints from service discovery.
+    fn sentence(&self, clusters: &[&str], candidates: &[EndpointChoice]) -> String {
+        let discovered = clusters.iter().filter_map(|cluster| {
+            Some(format!(
+                "an endpoint of {cluster} from {}",
+                self.sources.get(*cluster)?
+            ))
+        });
+        let discovered = Vec::from_iter(discovered).join(", or to ");
+        if discovered.is_empty() {
+            return sentence(clusters, candidates);
+        }
+        let mut listed = clusters.to_vec();
+        listed.retain(|cluster| !self.sources.contains_key(*cluster));
+        match candidates.iter().any(|candidate| candidate.excluded.is_none()) {
+            true => format!("{}, or to {discovered}", sentence(&listed, candidates)),
+            false => format!("would be sent to {discovered}"),
+        }
+    }
 }
 
 fn sentence(clusters: &[&str], candidates: &[EndpointChoice]) -> String {

@@ -75,6 +75,8 @@ pub use explain::{
     EndpointChoice, ExplainedRequest, Explanation, HeaderValues, MatchedRoute, Near, QuestionError, Skipped,
     explain,
 };
+#[doc(hidden)]
+pub use explain::{Unresolved, explain_with};
 pub use fleet::{FleetRedisView, FleetView};
 pub use forecast::TransactionCase;
 pub use inspect::{ActionView, ClusterShare};

@@ -14,10 +14,14 @@ use serde_json::{Value, json};
 use super::check;
 use super::client::{self, AdminArgs, CommandFailure};
 use super::status::text;
-use bellwether_admin::{ExplainedRequest, Explanation, HeaderValues, explain, explain_statement};
+use bellwether_admin::{
+    EndpointChoice, ExplainedRequest, Explanation, HeaderValues, Unresolved, explain_statement, explain_with,
+};
 use bellwether_compile::{self as compile, Workload};
-use bellwether_config::Mask;
 use bellwether_config::check::is_workload;
+use bellwether_config::cluster::{Discovery, Role};
+use bellwether_config::units::{ConfigAddress, ConfigHost};
+use bellwether_config::{Document, Mask};
 
 /// Shows how a request would be handled.
 #[derive(Debug, Args)]
@@ -135,7 +139,7 @@ pub fn run(args: &ExplainArgs) -> ExitCode {
     let shown = match is_statement {
         true => explain_statement(&compiled.snapshot, args.listener.as_deref(), &args.url)
             .map(|answer| show_statement(&answer, args.output)),
-        false => explain(&compiled.snapshot, &question, None)
+        false => explain_with(&compiled.snapshot, &unresolved(&document), &question, None)
             .map(|explanation| show(&explanation, args.output, &compiled.snapshot.mask))
             .map_err(|error| error.to_string()),
     };
@@ -145,6 +149,52 @@ pub fn run(args: &ExplainArgs) -> ExitCode {
             check::complain(&format!("error: {error}\n"));
             ExitCode::from(2)
         }
+    }
+}
+
+/// The host names and the sources of discovery in a file. They are not looked up, because they often resolve only where the
+/// proxy runs, such as in a container.
+fn unresolved(document: &Document) -> Unresolved {
+    let mut unresolved = Unresolved::default();
+    for (name, cluster) in document.config.clusters.iter() {
+        if let Some(discovery) = &cluster.discovery {
+            unresolved.sources.insert(name.value.clone(), source(discovery));
+        }
+        let endpoints = cluster.endpoints.iter().flat_map(|endpoints| endpoints.iter());
+        for endpoint in endpoints {
+            let ConfigAddress::Tcp {
+                host: Some(ConfigHost::Name(host)),
+                port,
+            } = &endpoint.address.value
+            else {
+                continue;
+            };
+            let is_witness = (endpoint.role.as_ref()).is_some_and(|role| role.value == Role::Witness);
+            unresolved.names.push(EndpointChoice {
+                cluster: name.value.clone(),
+                address: format!("{host}:{port}"),
+                weight: if is_witness { 0 } else { endpoint.weight.value },
+                priority: u8::try_from(endpoint.priority.value).unwrap_or(u8::MAX),
+                excluded: None,
+            });
+        }
+    }
+    unresolved
+}
+
+fn source(discovery: &Discovery) -> String {
+    if let Some(dns) = &discovery.dns {
+        format!("the DNS name {}", dns.name.value)
+    } else if let Some(file) = &discovery.file {
+        format!("the file {}", file.path.written)
+    } else if let Some(kubernetes) = &discovery.kubernetes {
+        format!("the Kubernetes Service {}", kubernetes.service.value)
+    } else if let Some(consul) = &discovery.consul {
+        format!("the Consul service {}", consul.service.value)
+    } else if let Some(http) = &discovery.http {
+        format!("the list at {}", http.url.0)
+    } else {
+        "service discovery".to_owned()
     }
 }
 
