@@ -1,12 +1,12 @@
 //! Rules that cannot mean what they say. Each gets its plain meaning where that is safe, and otherwise a warning: the file stays valid.
 
-use bellwether_config::check::EVERYTHING;
+use bellwether_config::check::{EVERYTHING, written_group};
 use bellwether_config::diagnostic::{Diagnostic, Span};
 use bellwether_config::listener::Direction;
 use bellwether_config::policy::Policy;
 use bellwether_config::route::{Route, RouteMatch, ValueMatch};
 use bellwether_config::units::UrlPath;
-use bellwether_config::{Profile, Sp, jobs};
+use bellwether_config::{Profile, Sp, advice, flow, jobs};
 use bellwether_message::path::{self, PathDifference};
 use bellwether_message::rewrite::PathRewrite;
 use bellwether_route::{HostPattern, MatchSettings, PathFlaw};
@@ -104,6 +104,36 @@ pub(super) fn substitution(written: &Sp<String>, rewrite: &PathRewrite, cx: &mut
     };
     cx.out
         .push(Diagnostic::warning("W0642", message).at(written.span, label));
+}
+
+/// W0642: a capture group of `path_regex` in a `path`, which takes none.
+pub(super) fn groups_in_paths(route: &Route, cx: &mut CompileContext<'_>) {
+    let Some(regex) = &route.matches.path_regex else {
+        return;
+    };
+    let warning = |at: Span, cx: &CompileContext<'_>| {
+        let group = written_group(cx.out.sources.slice(at))?;
+        let message = format!("`{group}` is not substituted here, so it is sent literally");
+        let warning = Diagnostic::warning("W0642", message).at(at, "`path` takes no capture groups");
+        Some(warning.note("if you mean a literal dollar sign, write `$$` to silence this warning"))
+    };
+    if let Some(path) = route.rewrite.as_ref().and_then(|rewrite| rewrite.path.as_ref())
+        && let Some(warning) = warning(path.span, cx)
+    {
+        let (pattern, substitution) = (flow::scalar(&regex.0), flow::scalar(&path.0));
+        cx.out.push(warning.help(
+            advice!("write " Instead("regex: {{ pattern: {pattern}, substitution: {substitution} }}") " instead"),
+        ));
+    }
+    if let Some(path) = route
+        .redirect
+        .as_ref()
+        .and_then(|redirect| redirect.path.as_ref())
+        && let Some(warning) = warning(path.span, cx)
+    {
+        cx.out
+            .push(warning.help("write the whole target in `url`, such as `url: \"/new/$1{?query}\"`"));
+    }
 }
 
 fn texts(condition: &ValueMatch) -> impl Iterator<Item = &Sp<String>> {

@@ -178,6 +178,7 @@ fn one(
     let action = super::replication::action(route, policy, cx)
         .or_else(|| action(&name, route, &response_headers, cx))
         .or_else(|| shares::target(route, &request_headers, cx).map(Action::Forward));
+    meaning::groups_in_paths(route, cx);
     let rewrite = route.rewrite.as_ref().map(|written| rewrite(written, cx));
     let mirror = route
         .mirrors()

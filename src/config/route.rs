@@ -209,7 +209,7 @@ object! {
     Rewrite = "route.rewrite" {
         /// Replaces the prefix that the route matched, and keeps the rest of the path.
         path_prefix: Option<Sp<UrlPath>> = none;
-        /// Replaces the whole path.
+        /// Replaces the whole path with a fixed text. For capture groups such as `$1`, use `regex`.
         path: Option<Sp<UrlPath>> = none;
         /// Rewrites the path with a regex and a substitution.
         regex: Option<Sp<RewriteRegex>> = none;

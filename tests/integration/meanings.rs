@@ -96,6 +96,64 @@ fn a_substitution_that_cannot_mean_what_it_says_gets_a_warning() {
     }
 }
 
+#[test]
+fn a_capture_group_in_a_fixed_path_gets_a_warning() {
+    let start = format!("{WEB}clusters: {{ app: {{ endpoints: [127.0.0.1:9] }} }}\n");
+    let route = |action: &str| format!("{{ match: {{ path_regex: '/a/(.*)' }}, {action} }}");
+    for (action, code) in [
+        ("cluster: app, rewrite: { path: /$1 }", "W0642"),
+        ("cluster: app, rewrite: { path: /$$1 }", ""),
+        ("cluster: app, rewrite: { path: /$metadata }", ""),
+    ] {
+        warns(&start, &route(action), code);
+    }
+    warns(WEB, &route("redirect: { path: /$1 }"), "W0642");
+    let route = route("cluster: app, rewrite: { path: /$1 }");
+    let said = printed(&format!("{start}routes: [{route}]\n"), &["check"]);
+    assert!(
+        said.contains("regex: { pattern: ") && !said.contains("H0711"),
+        "{said}"
+    );
+}
+
+#[test]
+fn explain_expects_host_names_and_discovery_to_provide_endpoints() {
+    let explained = |cluster: &str, format: &str| {
+        let config = format!("{WEB}routes: [{{ cluster: app }}]\nclusters: {{ app: {{ {cluster} }} }}\n");
+        printed(&config, &["explain", "POST", "http://a/", "-o", format])
+    };
+    for (cluster, target) in [
+        ("endpoints: [app:3000]", "app:3000"),
+        ("endpoints: [app:3000, 127.0.0.1:9]", "one of 2 endpoints of app"),
+        (
+            "endpoints: [app:3000, { address: 127.0.0.1:9, priority: 1 }]",
+            "app:3000",
+        ),
+        (
+            "endpoints: [{ address: app:3000, weight: 0 }, 127.0.0.1:9]",
+            "127.0.0.1:9",
+        ),
+        ("endpoints: [a:2379, b:2379], leader: etcd", "the leader of app"),
+        (
+            "discovery: { dns: { name: a:2379 } }, leader: etcd",
+            "the leader of app",
+        ),
+        (
+            "discovery: { dns: { name: a:80 } }",
+            "an endpoint of app from the DNS name a:80",
+        ),
+        (
+            "discovery: { consul: shop }",
+            "an endpoint of app from the Consul service shop",
+        ),
+    ] {
+        let said = explained(cluster, "text");
+        assert!(said.contains(&format!("would be sent to {target}\n")), "{said}");
+    }
+    let json: serde_json::Value = serde_json::from_str(&explained("endpoints: [app:3000]", "json")).unwrap();
+    assert_eq!(json["candidates"][0]["address"], "app:3000");
+}
+
 #[tokio::test]
 async fn a_regex_for_paths_takes_its_characters_as_clients_send_them() {
     let mut cases = vec![

@@ -48,6 +48,8 @@ pub use mesh::is_plain_text_pattern;
 pub use rule_order::RuleOrder;
 pub use shadow::EVERYTHING;
 pub use surprises::surprises;
+#[doc(hidden)]
+pub use surprises::written_group;
 
 use super::Config;
 use super::diagnostic::{Diagnostic, Diagnostics, Severity, Span};

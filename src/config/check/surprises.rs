@@ -354,12 +354,17 @@ fn texts(route: &Route, out: &mut Diagnostics) {
             .filter(|body| jobs::templates(body) != body.value)
             .for_each(|body| template(body.span, out));
     }
+    // Beside a `path_regex`, a group in a `path` is certainly a mistake, for which the compiler has a warning.
+    let has_warning = |at: Span, out: &Diagnostics| {
+        route.matches.path_regex.is_some() && written_group(out.sources.slice(at)).is_some()
+    };
     if let Some(redirect) = &route.redirect {
         redirect.url.iter().for_each(|url| sample(url.span, out));
+        let path = redirect.path.as_ref().filter(|path| !has_warning(path.span, out));
         redirect
             .host
             .iter()
-            .chain(&redirect.path)
+            .chain(path)
             .for_each(|text| template(text.span, out));
         redirect
             .path_prefix
@@ -368,9 +373,8 @@ fn texts(route: &Route, out: &mut Diagnostics) {
     }
     if let Some(rewrite) = &route.rewrite {
         rewrite.host.iter().for_each(|host| template(host.span, out));
-        rewrite
-            .path
-            .iter()
+        let path = rewrite.path.as_ref().filter(|path| !has_warning(path.span, out));
+        path.into_iter()
             .chain(&rewrite.path_prefix)
             .for_each(|path| fixed_path(path.span, out));
     }
@@ -387,6 +391,13 @@ fn written_variables(raw: &str) -> impl Iterator<Item = &str> {
     jobs::variables(raw)
         .filter(|(at, _)| !raw[..*at].ends_with('$'))
         .map(|(_, variable)| variable)
+}
+
+/// The first reference to a capture group, such as `$1`, in a text as it stands in the file.
+#[doc(hidden)]
+#[must_use]
+pub fn written_group(raw: &str) -> Option<&str> {
+    written_variables(raw).find(|variable| matches!(variable.as_bytes(), [b'$', b'1'..=b'9', ..]))
 }
 
 fn literal(variable: &str, at: Span, label: impl Into<Advice>) -> Diagnostic {
