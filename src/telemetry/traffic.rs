@@ -122,7 +122,16 @@ impl TrafficSum {
             }
             (rank, lower) = (rank - count, upper);
         }
-        Some(lower)
+        Some(lower.max(self.mean_beyond(bounds)))
+    }
+
+    /// Least possible mean, in milliseconds, of the times beyond the last bound. Their bucket has no upper end to interpolate to.
+    fn mean_beyond(&self, bounds: &Bounds) -> f64 {
+        let buckets = bounds.upper().iter().zip(&self.buckets);
+        let most: f64 = buckets
+            .map(|(upper, count)| *upper as f64 / 1e6 * f64::from(*count))
+            .sum();
+        (self.millis as f64 - most) / f64::from(self.buckets[bounds.upper().len()].max(1))
     }
 
     /// Milliseconds by which all times together exceed the lower ends of their buckets. No single one can do so by more.
@@ -413,5 +422,15 @@ mod tests {
                 .round()
         };
         assert_eq!((quantile(0.5), quantile(0.99)), (8.0, 406.0));
+    }
+
+    #[test]
+    fn a_time_beyond_the_last_bucket_is_not_cut_off() {
+        let recorder = Recorder::new(RecorderSettings::default());
+        let route = recorder.route("a");
+        end(&route, WorkerId::new(0), 200, 60_000);
+        route.sample(&mut TrafficSum::default());
+        let p99 = route.recent.sum().quantile(0.99, recorder.buckets());
+        assert_eq!(p99.map(f64::round), Some(60_000.0));
     }
 }

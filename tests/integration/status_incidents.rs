@@ -148,6 +148,18 @@ async fn connections_that_a_tcp_listener_cannot_serve_are_named() {
 }
 
 #[tokio::test]
+async fn an_endpoint_that_closes_every_connection_may_speak_fastcgi() {
+    let upstream = Upstream::resets();
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    let _load = patient_load(&proxy);
+    eventually_async("the advice", || async {
+        let you = &overview(&proxy).await["problems"]["service/app"]["you"];
+        you.as_str().is_some_and(|you| you.contains("FastCGI"))
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn a_standby_in_use_is_named() {
     let (primary, standby) = (Upstream::refuses(), Upstream::named("standby"));
     let endpoints = format!(

@@ -128,8 +128,9 @@ impl Harm {
 #[must_use]
 pub fn hanging_requests(cluster: &str, count: u32, endpoints: &[&str]) -> Option<Finding> {
     let place = match endpoints {
-        _ if count == 0 => return None,
-        [] => "for the leader to pass its health check".to_owned(),
+        [] if count > 0 => "for the leader to pass its health check".to_owned(),
+        // A single request may simply be a heavy one, such as a report or a long answer of a language model.
+        _ if count < 2 => return None,
         _ => format!(
             "at {}",
             super::words::listed(endpoints.iter().map(|&name| name.to_owned()), ", ")
@@ -146,7 +147,10 @@ pub fn hanging_requests(cluster: &str, count: u32, endpoints: &[&str]) -> Option
         counted(count.into(), "request")
     ))
     .does("Keeps each request open until it times out or its client gives up.")
-    .you("Look in the service for a held lock, an exhausted pool, or a database that is not responding.")
+    .you(
+        "Unless these requests are expected to take this long, look in the service for a held lock, an exhausted pool, \
+         or a database that is not responding.",
+    )
     .command(&["status", cluster]);
     Some(Finding {
         cluster: Some(cluster.to_owned()),

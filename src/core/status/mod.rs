@@ -78,6 +78,8 @@ pub use recurring::{Recurrence, recurring_errors};
 #[doc(hidden)]
 pub use rejected::is_often_rejected;
 pub use rejected::{RejectedConnections, RejectedRequests};
+#[doc(hidden)]
+pub use service::CLOSES_UNANSWERED;
 pub use silence::{Activity, Hang, SilenceWatch};
 pub use source::SourceTrouble;
 pub use untrusted::UntrustedProxy;

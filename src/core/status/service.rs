@@ -13,6 +13,9 @@ use crate::reason::{Reason, TerminatedBy};
 
 /// Cause of failures that nothing more specific explains.
 pub(super) const REQUESTS_FAIL: &str = "requests_fail";
+/// Trouble of an endpoint that accepts connections and closes them unanswered.
+#[doc(hidden)]
+pub const CLOSES_UNANSWERED: &str = "closes connections without a response";
 /// Least number of failures in ten seconds with which a problem begins.
 const LEAST_FAILURES: u64 = 3;
 /// Share of a route's requests, in percent, whose failure begins a problem.
@@ -281,6 +284,10 @@ fn advice_against(kind: FailureKind<'_>, name: &str) -> String {
             "Check that {name} is running and can be reached from this machine. If it is only slow to accept \
              connections, raise `connect_timeout`."
         ),
+        (Reason::UpstreamReset, _) => format!(
+            "Look for crashes in the log of {name}. If it has never responded, check that it speaks the protocol that the proxy uses. \
+             PHP-FPM, for example, speaks only FastCGI, and needs a web server such as nginx in front of it."
+        ),
         (_, TerminatedBy::Upstream) => {
             format!("Check that {name} is running and can be reached from this machine.")
         }
@@ -434,6 +441,7 @@ fn advice(cluster: &ClusterFacts) -> String {
         [only] => &only.address,
         _ => &cluster.name,
     };
+    let closes_unanswered = |endpoint: &EndpointFacts| endpoint.trouble.contains(CLOSES_UNANSWERED);
     match cluster.troubled.iter().any(|endpoint| endpoint.fails_tls) {
         true => format!(
             "Check that the cluster's `tls` settings match the certificate and the port of {subject}."
@@ -451,6 +459,9 @@ fn advice(cluster: &ClusterFacts) -> String {
                 "Look at the log of {subject}, and compare versions, configuration and secrets with the other endpoints. \
                  Traffic returns automatically once it serves any request."
             )
+        }
+        false if !cluster.succeeds && cluster.troubled.iter().any(closes_unanswered) => {
+            advice_against(FailureKind::Lost(Loss::Ended(Reason::UpstreamReset)), subject)
         }
         false if cluster.is_in_panic && cluster.succeeds => {
             format!(
