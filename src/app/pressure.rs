@@ -216,16 +216,17 @@ impl Sampler {
                 signs.throttled * 100.0,
                 reading.memory * 100.0,
             );
-            tracing::warn!(
-                evidence,
-                "this process is {}: endpoints are {}",
-                word(score.suspends()),
-                if score.suspends() {
-                    "not ejected"
-                } else {
-                    "ejected again"
-                }
-            );
+            if score.suspends() {
+                tracing::warn!(
+                    evidence,
+                    "the proxy is short of CPU time or memory, so it has paused outlier detection"
+                );
+            } else {
+                tracing::info!(
+                    evidence,
+                    "the proxy has enough CPU time and memory again, so it has resumed outlier detection"
+                );
+            }
             self.events.push(EventDetails {
                 kind: EventKind::SelfHealth,
                 subject: "process".to_owned(),

@@ -780,6 +780,12 @@ async fn scenario_15_a_starved_proxy_ejects_nobody_until_it_is_well_again() {
 
     // The control: the same failures, once it trusts itself again.
     eventually_async("it recovers by itself", || async { score(&proxy).await < 4.0 }).await;
+    eventually("it logs the recovery, and not as a warning", || {
+        let log = proxy.stderr();
+        log.lines()
+            .any(|line| line.contains("resumed outlier detection") && line.to_uppercase().contains("INFO"))
+    })
+    .await;
     eventually_async("and ejects", || async {
         get(proxy.web(), "/").await;
         endpoint(&proxy, bad.address()).await["state"] == "ejected"
