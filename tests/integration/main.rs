@@ -92,6 +92,7 @@ mod postgres_listener;
 mod promise;
 mod protocols;
 mod raft;
+mod recipes;
 mod redis;
 mod refusals;
 mod registries;
