@@ -27,6 +27,13 @@ fi
 # This also type-checks the programs in tests/released.
 cargo clippy --workspace --all-targets --locked -- -D warnings
 
+step "the quick tests reuse the build of cargo run"
+features() { cargo tree --locked --edges "$1" --prefix none --format '{p} {f}' | sed 's/ (\*)$//' | sort -u; }
+if comm -23 <(features normal,build) <(features normal,build,dev) | grep .; then
+    echo "the tests turn on more features of these crates; turn them on under [dependencies] in Cargo.toml too" >&2
+    exit 1
+fi
+
 step "Python types"
 # One file a run, because scripts in different folders share names.
 { git ls-files '*.py' ':!tests'; git ls-files 'tests/released/*.py'; } | grep -vxFf ci/untyped.txt |
