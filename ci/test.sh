@@ -25,7 +25,8 @@ with_cargo() {
 }
 
 quick() {
-    local skipped=("${not_quick[@]/#/--skip=}")
+    local name skipped=()
+    for name in "${not_quick[@]}"; do skipped+=(--skip "$name"); done
     if have_nextest; then
         with_nextest -- "${skipped[@]}"
     else
