@@ -1,6 +1,6 @@
 //! Rules that cannot mean what they say. Each gets its plain meaning where that is safe, and otherwise a warning: the file stays valid.
 
-use bellwether_config::check::{EVERYTHING, written_group};
+use bellwether_config::check::{EVERYTHING, captures, written_group};
 use bellwether_config::diagnostic::{Diagnostic, Span};
 use bellwether_config::listener::Direction;
 use bellwether_config::policy::Policy;
@@ -112,7 +112,7 @@ pub(super) fn groups_in_paths(route: &Route, cx: &mut CompileContext<'_>) {
         return;
     };
     let warning = |at: Span, cx: &CompileContext<'_>| {
-        let group = written_group(cx.out.sources.slice(at))?;
+        let group = written_group(cx.out.sources.slice(at)).filter(|_| captures(&route.matches))?;
         let message = format!("`{group}` is not substituted here, so it is sent literally");
         let warning = Diagnostic::warning("W0642", message).at(at, "`path` takes no capture groups");
         Some(warning.note("if you mean a literal dollar sign, write `$$` to silence this warning"))

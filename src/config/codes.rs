@@ -336,6 +336,10 @@ pub const CODES: &[(&str, &str)] = &[
         "A value contains a sample of HAProxy, such as `%[src]`, which is sent as literal text.",
     ),
     (
+        "W0648",
+        "A directive of nginx or HAProxy is indented so that YAML reads it as part of the value above it.",
+    ),
+    (
         "W0670",
         "A directory that `files` serves contains the configuration file.",
     ),

@@ -401,6 +401,8 @@ pub struct Diagnostic {
     pub(crate) label_otherwise: Option<String>,
     /// Fact from which an edit can be found.
     pub(crate) cause: Option<crate::Cause>,
+    /// True if the labels are at directives of another proxy, of whose lines only the names may be shown.
+    pub(crate) is_pasted: bool,
     /// True for a hint that is shown without `-v`.
     is_notice: bool,
 }
@@ -444,6 +446,7 @@ impl Diagnostic {
             suggestions: Vec::new(),
             label_otherwise: None,
             cause: None,
+            is_pasted: false,
             is_notice: false,
         }
     }

@@ -5,6 +5,7 @@
 use crate::Config;
 use crate::advice::pasted;
 use crate::diagnostic::{Diagnostic, Diagnostics, FileId, Span};
+use crate::yaml::{Node, NodeKind, Style};
 
 const MIGRATING: &str =
     "docs/migrating.md lists what behaves differently here, and our keys for those of other proxies";
@@ -37,7 +38,13 @@ const FORMATS: &[Format] = &[
     proxy("a Caddyfile", "reverse_proxy file_server php_fastcgi respond redir handle handle_path", ""),
     proxy("a configuration of nginx", "http stream events server location upstream", "{}"),
     proxy("a configuration of HAProxy", "global frontend backend listen", ""),
+    // Files that nginx includes have none of the words above.
+    proxy("a configuration of nginx", "types map geo", "{}"),
+    proxy("a configuration of nginx", ANY_WITH_UNDERSCORE, ";"),
 ];
+
+/// Stands for every first word that has an underscore, as most directives of nginx do.
+const ANY_WITH_UNDERSCORE: &str = "*_*";
 
 /// Replaces the errors of a configuration by one, if a file with errors is that of another program.
 pub(crate) fn blame(found: Diagnostics) -> Diagnostics {
@@ -72,7 +79,8 @@ fn recognise(file: FileId, text: &str) -> Option<Diagnostic> {
             let word = code.split([' ', '\t', '.', ']', '{']).next()?;
             let ends_right = format.line_ends.is_empty() || code.ends_with(|c| format.line_ends.contains(c));
             let is_key = has_directives && is_yaml(code);
-            if ends_right && !is_key && format.first_words.split(' ').any(|known| known == word) {
+            let fits = |known| known == word || known == ANY_WITH_UNDERSCORE && word.contains('_');
+            if ends_right && !is_key && format.first_words.split(' ').any(fits) {
                 let at = start + line.len() - line.trim_start().len();
                 let problem = Diagnostic::error("E0112", format!("this looks like {}", format.name))
                     .at(
@@ -85,7 +93,9 @@ fn recognise(file: FileId, text: &str) -> Option<Diagnostic> {
                 }
                 return Some(pasted::with_lines(
                     problem,
-                    directives(file, text).iter().map(Directive::line),
+                    directives(Span::new(file, 0, 0), text, format.name.ends_with("nginx"))
+                        .iter()
+                        .map(Directive::line),
                 ));
             }
             start += line.len();
@@ -96,7 +106,7 @@ fn recognise(file: FileId, text: &str) -> Option<Diagnostic> {
 
 /// One error for all directives in a file that is YAML otherwise. The parser would blame the indentation of the first.
 fn pasted_lines(file: FileId, text: &str, errors: &[&Diagnostic]) -> Option<Diagnostic> {
-    let found = directives(file, text);
+    let found = directives(Span::new(file, 0, 0), text, false);
     let first = found.iter().find(|directive| directive.is_unmistakable())?;
     // A line of a long YAML value can look like a directive, and must not hide an unrelated error.
     let may_be_caused = |error: &&Diagnostic| {
@@ -113,6 +123,33 @@ fn pasted_lines(file: FileId, text: &str, errors: &[&Diagnostic]) -> Option<Diag
         )
         .help(MIGRATING);
     Some(pasted::with_lines(problem, found.iter().map(Directive::line)))
+}
+
+/// W0648: directives that YAML has joined to the value above them, because they are indented further than its key.
+pub(crate) fn folded_lines(node: &Node, out: &mut Diagnostics) {
+    match &node.kind {
+        NodeKind::List(items) => items.iter().for_each(|item| folded_lines(item, out)),
+        NodeKind::Map(entries) => entries.iter().for_each(|(_, value)| folded_lines(value, out)),
+        NodeKind::Scalar(scalar) if scalar.style == Style::Plain => {
+            let Some((first, rest)) = out.sources.slice(node.span).split_once('\n') else {
+                return;
+            };
+            let start = first.len() + 1;
+            let found = directives(node.span.part(start, start), rest, false);
+            let Some(evident) = found.iter().find(|directive| directive.is_no_prose()) else {
+                return;
+            };
+            let warning = Diagnostic::warning(
+                "W0648",
+                "lines of nginx or HAProxy are read as part of a value, so they have no effect",
+            )
+            .at(evident.span, "YAML joins this line to the value above it")
+            .help("replace the lines with our settings; if they are meant as text, put the value in quotes");
+            let warning = pasted::with_lines(warning, found.iter().map(Directive::line));
+            out.push(warning);
+        }
+        _ => {}
+    }
 }
 
 /// First words of lines that only HAProxy has. Those of nginx are known by their last character.
@@ -140,12 +177,29 @@ impl Directive<'_> {
         let is_of_haproxy = is_server || OF_HAPROXY.split(' ').any(|word| word == self.name);
         is_of_haproxy && !self.arguments.is_empty() || self.end.is_some() && pasted::is_known(self.name)
     }
+
+    /// False for a line that may continue a sentence, such as `backend of the shop`.
+    fn is_no_prose(&self) -> bool {
+        let first = self.arguments.split(' ').next().unwrap_or("");
+        match self.name {
+            "allow" | "deny" if self.end.is_none() => {
+                self.arguments == "all" || first.starts_with(|c: char| c.is_ascii_digit())
+            }
+            "stats" => first == "auth",
+            name if name.contains(char::is_uppercase) => false,
+            name if self.end.is_some() => pasted::is_known(name) || name.contains('_') && !first.is_empty(),
+            name => self.is_unmistakable() && (name == "acl" || name.contains(['-', '_'])),
+        }
+    }
 }
 
-/// The directives in the lines of a text that are not YAML.
-fn directives(file: FileId, text: &str) -> Vec<Directive<'_>> {
+/// The directives in the lines of a text that are not YAML. The text begins at `origin`.
+///
+/// In a whole file of nginx, a directive continues until its `;` or `{`, so that no argument is shown as a name.
+fn directives(origin: Span, text: &str, is_nginx: bool) -> Vec<Directive<'_>> {
     let has_semicolons = text.lines().any(|line| line.trim_end().ends_with(';'));
-    let mut found = Vec::new();
+    let mut found: Vec<Directive<'_>> = Vec::new();
+    let (mut is_unfinished, mut quote) = (false, None);
     // Lines that are indented further than this continue a text of YAML, or a directive of nginx.
     let mut continued = None;
     // The entries of a block such as `map` are data.
@@ -160,9 +214,10 @@ fn directives(file: FileId, text: &str) -> Vec<Directive<'_>> {
         }
         continued = None;
         let code = line.trim_start_matches([' ', '\t', '-']);
-        let pieces = statements(code);
+        quote = quote.filter(|_| is_unfinished);
+        let pieces = statements(code, &mut quote);
         let is_item = line.trim_start().starts_with('-') && pieces.iter().all(|(_, _, end)| end.is_none());
-        if is_yaml(code) || is_item {
+        if !is_unfinished && (is_yaml(code) || is_item) {
             let last = pieces
                 .last()
                 .and_then(|(_, text, _)| text.split_whitespace().last());
@@ -177,19 +232,29 @@ fn directives(file: FileId, text: &str) -> Vec<Directive<'_>> {
                 && name
                     .chars()
                     .all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c));
-            if is_name && !is_data {
+            if is_unfinished && let Some(last) = found.last_mut() {
+                last.end = end;
+                is_unfinished = end.is_none();
+            } else if is_name && !is_data {
                 let at =
                     start + line.len() - code.len() + offset + statement.len() - statement.trim_start().len();
                 found.push(Directive {
-                    span: Span::new(file, at, at + length),
+                    span: origin.part(at, at + length),
                     name,
                     arguments: arguments.trim(),
                     end,
                 });
-                continued = (has_semicolons && end.is_none() && name.contains('_')).then_some(indent);
+                is_unfinished = is_nginx && end.is_none();
+                continued =
+                    (!is_nginx && has_semicolons && end.is_none() && name.contains('_')).then_some(indent);
             }
             match end {
-                Some('{') => is_data = matches!(name, "map" | "geo" | "types" | "split_clients"),
+                Some('{') => {
+                    is_data = found.last().is_some_and(|last| {
+                        matches!(last.name, "map" | "geo" | "types" | "split_clients")
+                            || last.name.ends_with("_lua_block")
+                    });
+                }
                 Some('}') => is_data = false,
                 _ => {}
             }
@@ -209,17 +274,19 @@ fn is_yaml(line: &str) -> bool {
 }
 
 /// The statements of a line without its comment, each with its offset and the `;`, `{` or `}` that ends it.
-fn statements(line: &str) -> Vec<(usize, &str, Option<char>)> {
+///
+/// `quote` is the quotation mark that is open, before and after the line.
+fn statements<'a>(line: &'a str, quote: &mut Option<char>) -> Vec<(usize, &'a str, Option<char>)> {
     // In HAProxy, braces enclose a condition within a line.
     let has_blocks = line.contains(';') || !(line.contains(" if ") || line.contains(" unless "));
-    let (mut found, mut start, mut quote) = (Vec::new(), 0, None);
+    let (mut found, mut start) = (Vec::new(), 0);
     let mut length = line.len();
     for (at, c) in line.char_indices() {
         let begins_word = at == start || line[..at].ends_with([' ', '\t']);
         let ends_line = || line[at + 1..].trim().is_empty();
         match c {
-            _ if quote.is_some() => quote = quote.filter(|open| *open != c),
-            '"' | '\'' if begins_word => quote = Some(c),
+            _ if quote.is_some() => *quote = quote.filter(|open| *open != c || line[..at].ends_with('\\')),
+            '"' | '\'' if begins_word => *quote = Some(c),
             '#' if begins_word => {
                 length = at;
                 break;

@@ -217,9 +217,9 @@ pub const EXPLAINED: &[(&str, &str)] = &[
     ("redirect http-request_redirect", "in a route, as in `redirect: { scheme: https }` or `redirect: { url: /new }`"),
     ("rewrite http-request_replace-path", "in a route, as in `rewrite: { regex: { pattern: /old/(.*), substitution: /new/$1 } }`, or `redirect` if it redirects"),
     ("http-request_add-header", "in a route, as in `request_headers: { add: { x-env: production } }`"),
-    ("http-response_set-header more_set_headers", "in a route, as in `response_headers: { set: { x-frame-options: DENY } }`"),
-    ("http-response_add-header", "in a route, as in `response_headers: { add: { x-frame-options: DENY } }`"),
-    ("http-response_del-header more_clear_headers", "in a route, as in `response_headers: { remove: x-powered-by }`"),
+    ("http-response_set-header http-after-response_set-header more_set_headers", "in a route, as in `response_headers: { set: { x-frame-options: DENY } }`"),
+    ("http-response_add-header http-after-response_add-header", "in a route, as in `response_headers: { add: { x-frame-options: DENY } }`"),
+    ("http-response_del-header http-after-response_del-header more_clear_headers", "in a route, as in `response_headers: { remove: x-powered-by }`"),
     ("balance", "in a cluster, as in `load_balancing: round_robin`"),
     ("http-check", "in a cluster, as in `health_check: { path: /healthz, expect_status: 200 }`"),
     ("default-server", "set these options in the cluster, for example in `health_check` and `tls`"),
@@ -241,6 +241,10 @@ pub const EXPLAINED: &[(&str, &str)] = &[
     ("ssl_ciphers ssl_prefer_server_ciphers ssl_dhparam ssl_ecdh_curve ssl-default-bind-ciphers ssl-default-bind-ciphersuites", "cipher suites and key exchange cannot be configured"),
     ("ssl_session_cache ssl_session_timeout ssl_session_tickets", "the resumption of TLS sessions cannot be configured"),
     ("ssl_client_certificate ssl_verify_client", "this restricts access; set `client_auth` in the `tls` of a listener"),
+    ("ssl_verify_client_off", "not needed: a listener asks for no client certificate unless its `tls` has `client_auth`"),
+    ("proxy_ssl_verify", "a cluster with `tls` verifies certificates by default; name a private CA as in `tls: { ca: ca.pem }`"),
+    ("proxy_ssl_certificate proxy_ssl_certificate_key", "in a cluster, as in `tls: { cert: client.pem, key: client.key }`"),
+    ("cache http-request_cache-use http-response_cache-store", "in a route, as in `cache: true`"),
     ("server_tokens", "not needed: the proxy does not send its version to clients"),
     ("proxy_cache_bypass proxy_no_cache", "nothing is cached unless a route has `cache`, so give such requests a route without it"),
     ("sub_filter sub_filter_once sub_filter_types", "bodies cannot be changed, so configure the public address in the application"),
@@ -337,8 +341,8 @@ const SAMPLES: &[(&str, &str)] = &[
     ("%[be_name]", "{cluster}"),
 ];
 
-/// Aliases of HAProxy that have no field here. None of them can be mistaken for a percent-escape.
-const OTHER_ALIASES: &str = "%cp %fi %ft %si %sp %bi %bp %ms %pid %rt %ST %HQ %Ts %Tl %tr %T %t %H";
+/// Aliases of HAProxy that have no field here. None of them can be mistaken for a percent-escape or a format of `strftime`.
+const OTHER_ALIASES: &str = "%cp %fi %ft %si %sp %bi %bp %pid %rt %ST %HQ %Ts %Tl %tr";
 
 /// True if a key is one of these words, in any case and with `-`, `_` or nothing between its parts.
 pub(crate) fn is_among(key: &str, words: &str) -> bool {

@@ -476,6 +476,9 @@ impl<'a> IncludeReader<'a> {
         let problems = self.out.iter().count();
         let (node, usage) =
             (self.allowance).measure(|allowance| yaml::parse_within(file, self.out, allowance));
+        if let Some(node) = &node {
+            foreign_files::folded_lines(node, self.out);
+        }
         let has_only_items = match node.as_ref().map(|node| &node.kind) {
             Some(NodeKind::Map(entries)) => {
                 (entries.iter()).all(|(key, _)| Section::of(key).is_some() || is_of_file(key))

@@ -92,9 +92,10 @@ fn advice_followed_to_the_letter_mends_95_percent_of_the_cases() {
             name == "G03-belongs-elsewhere"
                 || name == "G32-far-from-everything"
                 || name == "G247-pasted-block"
+                || name == "G97-prefix-not-matched"
         })
         .count();
-    assert_eq!(ambiguous, 3);
+    assert_eq!(ambiguous, 4);
     let all = all - ambiguous;
     let counts: Vec<_> = endings
         .iter()

@@ -274,6 +274,8 @@ fn the_table_of_jobs_is_current() {
             "stats_",
             "mode_",
             "allow_",
+            "http-after-response_",
+            "ssl_verify_client_",
         ];
         let names = spaced.iter().fold(keys(words), |names, start| {
             names.replace(start, &start.replace('_', " "))

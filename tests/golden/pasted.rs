@@ -1,5 +1,7 @@
 //! Lines that were pasted from nginx or HAProxy: each one is named, and no change drops it.
 
+use bellwether::config::{ConfigReader, render};
+
 use crate::advice::{HEAD, advised, route};
 
 /// Asserts that the output has a label for each name, and for no other.
@@ -67,7 +69,20 @@ fn a_label_says_what_the_arguments_need() {
         ),
         (
             "server: { proxy_pass: 'http://a:1/b' }\n",
-            "for the path in the URL",
+            "put the path in the URL into `rewrite.path_prefix`",
+        ),
+        ("location /a/ {\n}\n", "`match: { path_prefix: /api }`"),
+        (
+            "location /a { return 403; }\n",
+            "`direct_response: { status: 403 }`",
+        ),
+        ("ssl_verify_client off;\n", "`ssl_verify_client off`: not needed"),
+        ("proxy_ssl_verify on;\n", "verifies certificates"),
+        ("backend a\n  group a users b\n", "no groups of users"),
+        ("backend a\n  http-request cache-use a\n", "`cache: true`"),
+        (
+            "backend a\n  http-after-response set-header a b\n",
+            "`response_headers: ",
         ),
         (
             "frontend: { http-request: deny if a }\n",
@@ -155,15 +170,105 @@ fn a_zone_does_not_become_a_default_of_all_routes() {
 }
 
 #[test]
-fn the_credentials_in_named_lines_are_not_printed() {
+fn only_the_names_of_marked_lines_are_printed() {
     for text in [
-        "server {\n  listen 80;\n  proxy_set_header Authorization \"Bearer sesame\";\n}\n",
-        "listen stats\n  stats auth ann:sesame\nuserlist all\n  user ann insecure-password sesame\n",
-        "server:\n  whatever: sesame4711abc\n  proxy_set_header:\n    - Authorization sesame\n",
+        "server {\n  listen 80; # sesame\n  if ($http_a != \"é€😀 sesame\") { return 403; }\n  location /sesame/ { }\n}\n".to_owned(),
+        "server {\n  set $a\n  sesame;\n  add_header A \"b;\nsesame c;\nsesame d\";\n}\n".to_owned(),
+        "listen stats\n  acl ok req.hdr(a) -m str sesame\nuserlist all\n  user ann password sesame\n".to_owned(),
+        "server:\n  whatever: sesame\n  proxy_set_header:\n    - Host sesame\n    - sesame b\n".to_owned(),
+        route("dynamic-cookie-key sesame\n    acl a sesame"),
+        route("name: a\n      auth_jwt_key sesame;"),
+        route("acl: ok req.hdr(a) -m str sesame"),
+        route("name: a") + "stats: auth ann:sesame\n",
+        route("name: a") + "user: ann insecure-password sesame\n",
     ] {
-        let (output, _) = advised(text);
-        assert!(output.contains("***") && !output.contains("sesame"), "{output}");
+        let found = match ConfigReader::new().read_bytes("a.yaml", text.as_bytes()) {
+            Ok(document) => document.diagnostics,
+            Err(found) => found,
+        };
+        for output in [
+            advised(&text).0,
+            render::for_log(&found),
+            render::json(&found).to_string(),
+            render::github(&found),
+            render::sarif(&found).to_string(),
+        ] {
+            assert!(!output.is_empty() && !output.contains("sesame"), "{output}");
+        }
     }
+}
+
+#[test]
+fn a_credential_hides_neither_names_nor_advice() {
+    let (output, _) =
+        advised("location /b { proxy_set_header X-Api-Key abc123; allow 10.0.0.0/8; deny all; }\n");
+    assert_named(&output, &["location", "proxy_set_header", "allow", "deny"]);
+    assert!(!output.contains("***") && !output.contains("abc123"), "{output}");
+}
+
+#[test]
+fn directives_that_yaml_joins_to_a_value_get_a_warning() {
+    for (lines, names) in [
+        (
+            "name: admin\n      allow 10.0.0.0/8;\n      deny all;",
+            &["allow", "deny"][..],
+        ),
+        (
+            "name: admin\n      http-request deny if outside",
+            &["http-request deny"],
+        ),
+        (
+            "request_headers:\n      set:\n        a: b\n          deny all",
+            &["deny"],
+        ),
+    ] {
+        let (output, after) = advised(&route(lines));
+        assert!(
+            output.starts_with("warning[W0648]") && !output.contains("error["),
+            "{output}"
+        );
+        assert_named(&output, names);
+        assert_eq!(after, route(lines));
+    }
+    for value in [
+        "the\n          backend of the shop",
+        "default-src 'self';\n          img-src *;",
+        "'b\n          deny all;'",
+    ] {
+        let text = route(&format!("response_headers:\n      set:\n        a: {value}"));
+        assert_eq!(advised(&text).0, "");
+    }
+}
+
+#[test]
+fn no_change_drops_a_protection_or_the_rest_of_a_path() {
+    for (text, said) in [
+        (
+            route("proxy_cookie_path: / \"/; Secure; HttpOnly\""),
+            "adds attributes",
+        ),
+        (route("del-header: X-Auth- -m beg"), "x-auth-*"),
+        (route("server_name: .example.com"), "subdomains"),
+        (route("name: a") + "stats: auth admin:pw\n", "restricts access"),
+        (
+            route("match: { path_regex: /api/.* }\n    rewrite: { path_prefix: / }"),
+            "instead of `path_regex`",
+        ),
+    ] {
+        let (output, after) = advised(&text);
+        assert!(output.contains(said) && after == text, "{output}");
+    }
+}
+
+#[test]
+fn included_files_of_nginx_and_braces_on_their_own_line_are_understood() {
+    assert_named(&advised("types {\n  text/html html;\n}\n").0, &["types"]);
+    assert_named(
+        &advised("ssl_stapling on;\nresolver\n  a\n  b;\n").0,
+        &["ssl_stapling", "resolver"],
+    );
+    let (output, _) = advised("server\n{\n  listen 80;\n}\n");
+    assert!(output.contains("`server`: becomes a listener"), "{output}");
 }
 
 #[test]
@@ -185,7 +290,10 @@ fn a_sample_of_haproxy_gets_a_warning_with_our_field() {
     ] {
         assert!(advised(&text).0.contains("warning[W0647]"), "{text}");
     }
-    assert_eq!(advised(&header("50% a%20b %C3%A9 %city")).0, "");
+    assert_eq!(
+        advised(&header("50% a%20b %C3%A9 %city %Y-%m-%d %H:%M:%S %T %t")).0,
+        ""
+    );
     assert!(
         advised(&route("set_header: X-Real-IP %[src]"))
             .1

@@ -108,6 +108,9 @@ fn a_capture_group_in_a_fixed_path_gets_a_warning() {
         warns(&start, &route(action), code);
     }
     warns(WEB, &route("redirect: { path: /$1 }"), "W0642");
+    let no_group = "{ match: { path_regex: '/(?:deal)s?' }, redirect: { path: /under-$10 } }";
+    let said = printed(&format!("{WEB}routes: [{no_group}]\n"), &["check"]);
+    assert!(said.contains("H0711") && !said.contains("W0642"), "{said}");
     let route = route("cluster: app, rewrite: { path: /$1 }");
     let said = printed(&format!("{start}routes: [{route}]\n"), &["check"]);
     assert!(

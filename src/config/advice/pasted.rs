@@ -2,9 +2,10 @@
 //!
 //! A block is never translated, because its meaning depends on inheritance and on the order in which the other proxy
 //! chooses a server and a location. Its error has a label for each line instead, so that the user overlooks none of them.
+//!
+//! Invariant: a label quotes no argument, because any of them can be a secret.
 
 use super::directives::{is_sent_anyway, unquoted};
-use super::paths;
 use crate::diagnostic::{Diagnostic, Span};
 use crate::jobs::{self, JobValue, KnownJob};
 use crate::yaml::{Key, Node, NodeKind};
@@ -31,14 +32,22 @@ pub(crate) fn unknown_key(problem: Diagnostic, key: &Key, value: &Node, table: &
     }
     let (name, arguments) = split(&key.name);
     let by_hand = |label: String| {
-        let error = Diagnostic::error("E0207", problem.message.clone());
+        let mut error = Diagnostic::error("E0207", problem.message.clone());
+        error.is_pasted = true;
         error.at(key.span, label).because(Cause::Unknown)
     };
     if !is_block(name, value, table == "cluster") {
         // A key that we know in another block, or under another name, has better advice already.
-        // The exception is `defaults`, which is a section of HAProxy too.
+        // One exception is `defaults`, which is a section of HAProxy too. The others are lines with credentials
+        // or a protection, which that advice would print or drop.
         let is_of_haproxy = table == "defaults" && (name == "mode" || name == "timeout" && has_keys(value));
-        let is_open = problem.cause == Some(Cause::Unknown) || is_of_haproxy;
+        let all_arguments = value.text().map_or_else(|| flow::line(value), str::to_owned);
+        let is_open = problem.cause == Some(Cause::Unknown)
+            || is_of_haproxy
+            || protection(name, &all_arguments).is_some()
+            || name == "acl"
+            || name == "stats" && all_arguments.contains("auth")
+            || name == "user" && all_arguments.contains("password ");
         let mut lines = Vec::new();
         if is_open && is_known(name) {
             directive(key, value, &mut lines);
@@ -82,18 +91,9 @@ pub(super) fn needs_work_by_hand(problem: &Diagnostic, value: &Node) -> bool {
                 || value.words().is_some_and(|words| words.iter().any(needs_route))
         }
         "E0203" => has_locations(value),
-        "E0101" => names_lines(problem),
+        "E0101" => problem.is_pasted,
         _ => false,
     }
-}
-
-/// True if the further labels of a problem are at pasted directives.
-pub(crate) fn names_lines(problem: &Diagnostic) -> bool {
-    let is_of_line = |text: &str| text.starts_with('`') && text.contains("`: ");
-    problem
-        .secondary
-        .first()
-        .is_some_and(|label| is_of_line(&label.text))
 }
 
 /// Adds a label for each line.
@@ -101,6 +101,7 @@ pub(crate) fn with_lines(mut problem: Diagnostic, lines: impl IntoIterator<Item 
     let mut lines = lines.into_iter();
     for (span, text) in lines.by_ref().take(MOST_LINES) {
         problem = problem.also(span, text);
+        problem.is_pasted = true;
     }
     match lines.count() {
         0 => problem,
@@ -118,15 +119,17 @@ pub(crate) fn is_known(name: &str) -> bool {
 /// The label for a directive, which names it and says what replaces it.
 pub(crate) fn explain(span: Span, name: &str, arguments: &str, opens_block: bool) -> Line {
     let (first, rest) = split(arguments);
+    let first = first.split('(').next().unwrap_or("");
     let full = format!("{name} {first}");
     let (name, text) = match name {
-        _ if is_path(name) => ("location", Some(location(format!("{name} {arguments}").trim()))),
-        "location" | "locations" => (name, Some(location(arguments))),
+        _ if is_path(name) => ("location", Some(location(format!("{name} {arguments}").trim()).to_owned())),
+        "location" | "locations" => (name, Some(location(arguments).to_owned())),
         "server" | "servers" if opens_block => (
             name,
             Some("becomes a listener, and routes that match its host".to_owned()),
         ),
         "user" if rest.contains("password") => (name, equivalent("userlist", "")),
+        "group" if rest.starts_with("users") => (name, Some("there are no groups of users; give each group its own file, as in `allow: { users: admins.htpasswd }`".to_owned())),
         _ if is_family(name) && !first.is_empty() => {
             // Only the rules for requests share their names with directives of the table.
             let alone = || equivalent(first, rest).filter(|_| matches!(name, "option" | "http-request"));
@@ -149,7 +152,10 @@ pub(crate) fn explain(span: Span, name: &str, arguments: &str, opens_block: bool
 
 /// True for a keyword of HAProxy whose first argument says what it does.
 fn is_family(name: &str) -> bool {
-    matches!(name, "option" | "timeout" | "http-request" | "http-response")
+    matches!(
+        name,
+        "option" | "timeout" | "http-request" | "http-response" | "http-after-response"
+    )
 }
 
 fn explained(name: &str) -> Option<String> {
@@ -158,8 +164,30 @@ fn explained(name: &str) -> Option<String> {
     Some((*text).to_owned())
 }
 
+/// The advice for arguments that protect something, where the usual setting for the directive would not.
+fn protection(name: &str, arguments: &str) -> Option<&'static str> {
+    let mut words = arguments.split([' ', '\t', '"', '\'', '[', ',']);
+    if jobs::is_among(name, "proxy_cookie_path proxy_cookie_domain")
+        && arguments.trim_end_matches(';').contains(';')
+    {
+        Some(
+            "this adds attributes such as `Secure` to cookies, which the proxy cannot do, so set them in the application",
+        )
+    } else if jobs::is_among(name, "del_header") && words.any(|word| word == "-m") {
+        Some("write the pattern with a wildcard, as in `request_headers: { remove: x-auth-* }` for `-m beg`")
+    } else if name == "server_name" && words.any(|word| word.starts_with('.')) {
+        Some(
+            "a leading dot includes the subdomains, so list both, as in `match: { host: [shop.example, \"*.shop.example\"] }`",
+        )
+    } else {
+        None
+    }
+}
+
 fn equivalent(name: &str, arguments: &str) -> Option<String> {
-    explained(name)
+    protection(name, arguments)
+        .map(str::to_owned)
+        .or_else(|| explained(name))
         .or_else(|| jobs::needless(name).map(|why| format!("not needed: {why}")))
         .or_else(|| jobs::find(name, "route").map(|job| setting(job, arguments)))
         .or_else(|| suggest::other_name(name).map(|ours| format!("here it is `{ours}`")))
@@ -201,11 +229,12 @@ fn setting(job: &KnownJob, arguments: &str) -> String {
                 .split_once("://")
                 .is_some_and(|(_, url)| url.contains('/') && !url.starts_with("unix:")) =>
         {
-            return "in a route, as in `cluster: app`, with `rewrite: { path_prefix: / }` for the path in the URL".to_owned();
+            return "in a route, as in `cluster: app`; put the path in the URL into `rewrite.path_prefix`, or into `rewrite.path` if the location is exact".to_owned();
         }
         JobValue::Return if first.starts_with("30") => {
             "redirect: { url: \"https://shop.example{uri}\", status: 301 }"
         }
+        JobValue::Return if first.starts_with(['4', '5']) => "direct_response: { status: 403 }",
         JobValue::Choice(choices) => {
             let chosen = choices
                 .iter()
@@ -220,13 +249,25 @@ fn setting(job: &KnownJob, arguments: &str) -> String {
     }
 }
 
-fn location(path: &str) -> String {
-    if unquoted(path).starts_with('@') {
-        return "there are no named locations; a route with both `files` and `cluster` forwards what it has no file for".to_owned();
-    }
-    match paths::condition("location", path) {
-        Some(condition) => format!("a route with `match: {{ {condition} }}`"),
-        None => "each becomes a route, and the first route that matches wins".to_owned(),
+fn location(arguments: &str) -> &'static str {
+    let path = unquoted(arguments.trim_start_matches("^~"));
+    match path.as_bytes() {
+        [b'@', ..] => {
+            "there are no named locations; a route with both `files` and `cluster` forwards what it has no file for"
+        }
+        [b'=', ..] => "a route, as in `match: { path: /login }`",
+        [b'~', b'*', ..] => {
+            r"a route whose regex matches the whole path, as in `match: { path_regex: '(?i).*\.php' }` for `~* \.php$`"
+        }
+        [b'~' | b'^', ..] => {
+            "a route whose regex matches the whole path, as in `match: { path_regex: /api.* }` for `~ ^/api`"
+        }
+        [b'/'] => "a route without a condition on the path, below the others",
+        [b'/', .., b'/'] => "a route, as in `match: { path_prefix: /api }`",
+        [b'/', ..] => {
+            "a route, as in `match: { path_prefix: /api }`; unlike the location, this does not match `/api.php`, so restrict access with `path_regex: /api.*`"
+        }
+        _ => "each becomes a route, and the first route that matches wins",
     }
 }
 

@@ -221,7 +221,17 @@ fn choices(
         "E0509" if place.name() == "role" => vec![Some(place.set("replica"))],
         "E0509" => vec![first_of(other.cloned(), "role: leader")],
         "E0512" => vec![place.add("host: www.shop.example")],
-        "E0513" => vec![rename("path")],
+        // On a route that matches more than one path, `path` would send all requests to the same place.
+        "E0513"
+            if place.inside("route").is_some_and(|route| {
+                route
+                    .node
+                    .get("match")
+                    .is_some_and(|all| all.get("path").is_some())
+            }) =>
+        {
+            vec![rename("path")]
+        }
         "W0506" => vec![first_of(
             place.root().child("routes"),
             &format!("listeners: {}", listeners(place)),

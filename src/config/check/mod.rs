@@ -49,7 +49,7 @@ pub use rule_order::RuleOrder;
 pub use shadow::EVERYTHING;
 pub use surprises::surprises;
 #[doc(hidden)]
-pub use surprises::written_group;
+pub use surprises::{captures, written_group};
 
 use super::Config;
 use super::diagnostic::{Diagnostic, Diagnostics, Severity, Span};

@@ -156,7 +156,11 @@ fn needs_prefix(at: Span, matched: &RouteMatch, out: &mut Diagnostics) {
                 "`path_prefix` replaces the matched prefix, but this route does not match by prefix",
             )
             .at(at, "no `path_prefix` in `match`")
-            .help("add `path_prefix` to `match`, or give the whole path with `path`"),
+            .help(match (&matched.path, &matched.path_regex) {
+                (Some(_), _) => "give the whole path with `path`",
+                (_, Some(_)) => "match with `path_prefix` instead of `path_regex`, or use a capture group in `rewrite.regex` or `redirect.url`",
+                _ => "add `path_prefix` to `match`; `path_prefix: /` matches every path",
+            }),
         );
     }
 }

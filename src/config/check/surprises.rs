@@ -354,9 +354,9 @@ fn texts(route: &Route, out: &mut Diagnostics) {
             .filter(|body| jobs::templates(body) != body.value)
             .for_each(|body| template(body.span, out));
     }
-    // Beside a `path_regex`, a group in a `path` is certainly a mistake, for which the compiler has a warning.
+    // Beside a `path_regex` that captures, a group in a `path` is certainly a mistake, for which the compiler has a warning.
     let has_warning = |at: Span, out: &Diagnostics| {
-        route.matches.path_regex.is_some() && written_group(out.sources.slice(at)).is_some()
+        written_group(out.sources.slice(at)).is_some() && captures(&route.matches)
     };
     if let Some(redirect) = &route.redirect {
         redirect.url.iter().for_each(|url| sample(url.span, out));
@@ -391,6 +391,14 @@ fn written_variables(raw: &str) -> impl Iterator<Item = &str> {
     jobs::variables(raw)
         .filter(|(at, _)| !raw[..*at].ends_with('$'))
         .map(|(_, variable)| variable)
+}
+
+/// True if the conditions have a `path_regex` with a capture group.
+#[doc(hidden)]
+#[must_use]
+pub fn captures(conditions: &RouteMatch) -> bool {
+    let regex = conditions.path_regex.as_ref();
+    regex.is_some_and(|text| regex::Regex::new(&text.0).is_ok_and(|regex| regex.captures_len() > 1))
 }
 
 /// The first reference to a capture group, such as `$1`, in a text as it stands in the file.

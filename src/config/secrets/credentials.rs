@@ -18,10 +18,6 @@ const KEYS: &str = "pw pwd psk auth privatekey send sendhex";
 pub(super) fn is_credential(key: &str, value: &str) -> bool {
     let key = key.to_ascii_lowercase();
     let letters = key.replace(|c: char| !c.is_ascii_alphanumeric(), "");
-    // These directives of nginx only sound like credentials.
-    if matches!(&*key, "server_tokens" | "proxy_cache_bypass") {
-        return false;
-    }
     if KEY_PARTS.split(' ').any(|part| letters.contains(part))
         || key.contains("_token")
         || key.contains("-token")
@@ -143,28 +139,6 @@ pub(super) fn without_those_of_urls(text: &str) -> String {
         copied = secret.end;
     }
     out + &text[copied..]
-}
-
-/// Credentials among the words of a directive of another proxy, as in `stats auth ann:sesame`.
-pub(super) fn in_directive(directive: &str) -> Vec<Range<usize>> {
-    let mut found = Vec::new();
-    let mut start = 0;
-    for word in directive.split([' ', '\t']) {
-        let end = start + word.len();
-        let rest = directive[end..].trim_start();
-        let name = word.trim_matches(['"', '\'', ':', '[', '$']);
-        // A variable only says where the credential comes from.
-        let is_literal = !rest.trim_start_matches(['"', '\'']).starts_with(['$', '%', '{']);
-        if crate::units::is_token(name) && is_literal && is_credential(name, rest) {
-            found.push(directive.len() - rest.len()..directive.len());
-            break;
-        }
-        if looks_random(word) && !word.contains("://") {
-            found.push(start..end);
-        }
-        start = end + 1;
-    }
-    found
 }
 
 /// Credentials in a line of a file, which need not be valid YAML.

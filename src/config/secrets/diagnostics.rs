@@ -1,11 +1,10 @@
 //! Diagnostics without secrets: in their words, in the lines that they show, and in their fixes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use super::{Mask, STARS, SecretPart, SecretValue, credentials};
-use crate::advice::pasted;
-use crate::diagnostic::{Diagnostic, Diagnostics, FileId, Fix, SourceFiles, Span};
+use crate::diagnostic::{Diagnostic, Diagnostics, FileId, Fix, SourceFile, SourceFiles, Span, SpanLabel};
 
 /// Greatest number of secrets at one position that are taken apart.
 const MAX_RELATED: usize = 32;
@@ -24,13 +23,21 @@ pub(crate) fn masked(found: &Diagnostics) -> Diagnostics {
     let written = written_credentials(found);
     for (file, source) in (0..).map(FileId).zip(found.sources.iter()) {
         let spans = written.iter().filter(|span| span.file() == Some(file));
-        let text = starred(&source.text, spans.copied());
+        let mut text = starred(&source.text, spans.copied());
+        let pasted = found.iter().filter(|problem| problem.is_pasted);
+        let labels = pasted.flat_map(|problem| problem.primary.iter().chain(&problem.secondary));
+        let labels: Vec<_> = labels.filter(|label| label.span.file() == Some(file)).collect();
+        keep_only_names(&mut text, source, &labels);
         shown.sources.add(&source.name, source.path.clone(), text);
     }
     let everywhere = found.secrets.mask(None);
     for problem in found.iter() {
         let mut problem = problem.clone();
-        let related = related(&problem, found, &written);
+        // The labels of pasted lines quote no arguments, so masking words could only damage the advice.
+        let related = match problem.is_pasted {
+            true => Mask::default(),
+            false => related(&problem, found, &written),
+        };
         let is_secret = |fix: &Fix| !related.is_empty() || has_stars(fix, &found.sources, &shown.sources);
         // A tool would write the stars into the file.
         problem.fix.take_if(|fix| is_secret(fix));
@@ -48,6 +55,69 @@ pub(crate) fn masked(found: &Diagnostics) -> Diagnostics {
         shown.append(problem);
     }
     shown
+}
+
+/// Blanks the lines with these labels, except for the names of their directives.
+///
+/// Any argument or comment of another proxy can be a secret, and no list of the directives that have one would be complete.
+fn keep_only_names(shown: &mut String, source: &SourceFile, labels: &[&SpanLabel]) {
+    let mut lines: BTreeMap<usize, Vec<&SpanLabel>> = BTreeMap::new();
+    for label in labels {
+        let line = source.position(label.span.start()).line;
+        lines.entry(line).or_default().push(label);
+    }
+    for (number, labels) in lines {
+        let line = source.line(number);
+        let before = &source.text[..source.floor(labels[0].span.start())];
+        let start = before.rfind('\n').map_or(0, |at| at + 1);
+        let mut blanked: String = line.chars().map(blank).collect();
+        let mut names = Vec::new();
+        for label in labels {
+            let from = label.span.start() - start;
+            let Some(marked) = line.get(from..line.len().min(label.span.end() - start)) else {
+                continue;
+            };
+            // In YAML, a label can also be at an argument, such as an item of a list.
+            blanked.replace_range(
+                from..from + marked.len(),
+                &marked.chars().map(star).collect::<String>(),
+            );
+            let word = marked.split([' ', '\t']).next().unwrap_or("");
+            let named = label
+                .text
+                .strip_prefix('`')
+                .and_then(|text| text.split([' ', '`']).next());
+            if named == Some(word) || crate::advice::pasted::is_known(word) {
+                let end = from + word.len();
+                names.push(from..end + usize::from(line[end..].starts_with(':')));
+            }
+        }
+        for name in names {
+            blanked.replace_range(name.clone(), &line[name]);
+        }
+        shown.replace_range(start..start + line.len(), &blanked);
+    }
+}
+
+/// A sign with the same length in bytes as a character.
+fn star(c: char) -> char {
+    match c.len_utf8() {
+        _ if c == '\n' || c == '\r' => c,
+        1 => '*',
+        2 => '·',
+        3 => '•',
+        _ => '\u{1f784}',
+    }
+}
+
+/// Like [`star`], but a space if there is one of that length.
+fn blank(c: char) -> char {
+    match c.len_utf8() {
+        1 => ' ',
+        2 => '\u{a0}',
+        3 => '\u{2002}',
+        _ => star(c),
+    }
 }
 
 /// Positions of the credentials that stand in the files themselves.
@@ -95,31 +165,11 @@ fn written_credentials(found: &Diagnostics) -> BTreeSet<Span> {
             .iter()
             .filter_map(|problem| random_value(problem, &found.sources)),
     );
-    for problem in found.iter().filter(|problem| pasted::names_lines(problem)) {
-        for label in &problem.secondary {
-            spans.extend(in_pasted_line(label.span, &found.sources).unwrap_or_default());
-        }
-    }
     let parts = |span: Span| {
         let parts = literal_parts(found.sources.slice(span)).into_iter();
         parts.map(move |(from, to)| span.part(from, to))
     };
     spans.into_iter().flat_map(parts).collect()
-}
-
-/// The credentials of the pasted directive that begins at a position. It need not have the colon of YAML.
-fn in_pasted_line(at: Span, sources: &SourceFiles) -> Option<Vec<Span>> {
-    let source = sources.of(at)?;
-    // A generated file can be one long line, of which only the part near the label is shown.
-    let rest = source.text.get(at.start()..source.floor(at.start() + LONGEST))?;
-    let directive = rest.split(['\r', '\n']).next()?;
-    let found = credentials::in_directive(directive.trim_end_matches([';', ' ', '}']));
-    Some(
-        found
-            .iter()
-            .map(|range| at.part(range.start, range.end))
-            .collect(),
-    )
 }
 
 /// The value of an unknown key, if it looks like a credential. Its name may be one that nobody has thought of.
@@ -151,13 +201,6 @@ fn literal_parts(text: &str) -> Vec<(usize, usize)> {
 
 /// The text with a sign for each character in the spans, which ascend. The signs keep the lengths in bytes.
 fn starred(text: &str, spans: impl Iterator<Item = Span>) -> String {
-    let star = |c: char| match c.len_utf8() {
-        _ if c == '\n' || c == '\r' => c,
-        1 => '*',
-        2 => '·',
-        3 => '•',
-        _ => '\u{1f784}',
-    };
     let mut out = String::with_capacity(text.len());
     for span in spans {
         out.push_str(text.get(out.len()..span.start()).unwrap_or(""));
