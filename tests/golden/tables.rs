@@ -144,7 +144,9 @@ impl Bench {
         if before.len() != changed.len() {
             return true;
         }
-        let mut places: Vec<usize> = (0..before.len()).filter(|&at| before[at] != changed[at]).collect();
+        let mut places: Vec<usize> = (0..before.len())
+            .filter(|&at| before[at] != changed[at])
+            .collect();
         // Such a part, like a time, can be equal in two runs by chance.
         (0..2).all(|_| {
             let again = self.described(one);

@@ -6,7 +6,7 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 
 use crate::status::problem;
-use crate::support::client::{Client, get};
+use crate::support::client::{Client, ask, get};
 use crate::support::eventually_async;
 use crate::support::grpc::{GrpcClient, say};
 use crate::support::proxy::{Proxy, proxy, proxy_over, to, with};
@@ -150,13 +150,16 @@ async fn connections_that_a_tcp_listener_cannot_serve_are_named() {
 #[tokio::test]
 async fn an_endpoint_that_closes_every_connection_may_speak_fastcgi() {
     let upstream = Upstream::resets();
-    let proxy = proxy(&to(&[upstream.address()])).await;
-    let _load = patient_load(&proxy);
-    eventually_async("the advice", || async {
-        let you = &overview(&proxy).await["problems"]["service/app"]["you"];
-        you.as_str().is_some_and(|you| you.contains("FastCGI"))
-    })
-    .await;
+    for check in ["", "    health_check: /\n"] {
+        let proxy = proxy(&with("", check, &[upstream.address()])).await;
+        let _load = patient_load(&proxy);
+        eventually_async("the advice", || async {
+            let problem = &overview(&proxy).await["problems"]["service/app"];
+            let says = |part: &str, words| problem[part].as_str().is_some_and(|text| text.contains(words));
+            says("you", "FastCGI") && (check.is_empty() || says("why", "health check"))
+        })
+        .await;
+    }
 }
 
 #[tokio::test]
@@ -203,6 +206,36 @@ async fn a_few_clients_that_hang_at_a_quick_page_are_named_while_others_are_serv
     });
     assert_eq!(found["effect"], "users wait");
     becomes_fine(&proxy).await;
+}
+
+#[tokio::test]
+async fn one_slow_request_is_a_hang_only_after_another_was_given_up() {
+    let upstream = Upstream::each(|mut peer| async move {
+        while let Some(request) = peer.request().await? {
+            if request.fields.get("x-slow").is_none() {
+                peer.answer(&request, 200, "", b"").await?;
+            }
+        }
+        Ok(())
+    });
+    let proxy = proxy(&to(&[upstream.address()])).await;
+    get(proxy.web(), "/orders").await;
+    let slow = || ask(proxy.web(), "GET", "/orders", "x-slow: 1\r\n", b"");
+    let stays_fine = async {
+        for _ in 0..16 {
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            let overview = overview(&proxy).await;
+            assert!(!overview.to_string().contains("requests_hang"), "{overview}");
+        }
+    };
+    tokio::select! {
+        _ = slow() => panic!("the service does not respond"),
+        () = stays_fine => {}
+    }
+    tokio::select! {
+        _ = slow() => panic!("the service does not respond"),
+        _ = problem(&proxy, "requests_hang") => {}
+    }
 }
 
 #[tokio::test]

@@ -206,10 +206,15 @@ fn objection(endpoint: &Endpoint) -> Option<(OpinionSource, Ground)> {
 /// The opinion of a source, in words that can follow the address of the endpoint. An ejection is told by the failure
 /// that led to it.
 fn in_words(source: OpinionSource, ground: &Ground, failure: Option<DescribedFailure>) -> String {
-    if let (OpinionSource::Ejection, Some(failure)) = (source, failure)
-        && ground.since.since(failure.at) < STARTING
-    {
-        return failure.what;
+    match (source, failure) {
+        (OpinionSource::Ejection, Some(failure)) if ground.since.since(failure.at) < STARTING => {
+            return failure.what;
+        }
+        // The check's own evidence is only "connection error" here, which hides that the server is running.
+        (OpinionSource::Check, Some(failure)) if failure.kind == UpstreamFailure::Reset => {
+            return format!("is failing its health check, and {}", failure.what);
+        }
+        _ => {}
     }
     let words = match source {
         OpinionSource::Check if ground.reason == reason::CHECK_PENDING => {

@@ -33,6 +33,8 @@ struct Watched {
     hang: Option<Hang>,
     /// Attempts so far; only of endpoints.
     picks: u64,
+    /// Requests that clients have given up since the last response; only of clusters.
+    given_up: u64,
     used: Moment,
 }
 
@@ -43,6 +45,11 @@ impl Hangs {
 
     pub(super) fn of_endpoint(&self, endpoint: &Endpoint) -> Option<Hang> {
         self.endpoints.get(&endpoint.state.id)?.hang
+    }
+
+    /// True if a client has given up on a request, and the cluster has not responded to any since.
+    pub(super) fn was_given_up(&self, cluster: &Cluster) -> bool {
+        (self.clusters.get(&cluster.name)).is_some_and(|watched| watched.given_up > 0)
     }
 
     /// True if the cluster or one of its endpoints hangs.
@@ -106,6 +113,11 @@ impl Hangs {
         }
         let watched = self.clusters.entry(Arc::clone(&cluster.name)).or_default();
         watched.hang = watched.watch.observe(all, now);
+        watched.given_up = if all.has_responded {
+            0
+        } else {
+            watched.given_up + given_up
+        };
         if is_used {
             watched.used = now;
         }

@@ -3,9 +3,10 @@
 use bellwether_core::Moment;
 use bellwether_core::status::{Finding, hanging_requests};
 
+use super::hangs::Hangs;
 use crate::agenda::Agenda;
 
-pub(super) fn findings(agenda: &Agenda, now: Moment) -> impl Iterator<Item = Finding> {
+pub(super) fn findings(agenda: &Agenda, hangs: &Hangs, now: Moment) -> impl Iterator<Item = Finding> {
     let of_routes = agenda.routes().flat_map(move |route| {
         let cluster = route
             .action
@@ -20,6 +21,10 @@ pub(super) fn findings(agenda: &Agenda, now: Moment) -> impl Iterator<Item = Fin
             let hanging = endpoint.state.load.hanging();
             count += hanging;
             places.extend((hanging > 0).then_some(&*endpoint.label));
+        }
+        // A single request may simply be a heavy one, such as a report or a long answer of a language model.
+        if count == 1 && !hangs.was_given_up(cluster) {
+            (count, places) = (0, Vec::new());
         }
         count += cluster.held_for_check(now);
         hanging_requests(&cluster.name, count, &places)

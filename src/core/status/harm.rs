@@ -128,9 +128,8 @@ impl Harm {
 #[must_use]
 pub fn hanging_requests(cluster: &str, count: u32, endpoints: &[&str]) -> Option<Finding> {
     let place = match endpoints {
-        [] if count > 0 => "for the leader to pass its health check".to_owned(),
-        // A single request may simply be a heavy one, such as a report or a long answer of a language model.
-        _ if count < 2 => return None,
+        _ if count == 0 => return None,
+        [] => "for the leader to pass its health check".to_owned(),
         _ => format!(
             "at {}",
             super::words::listed(endpoints.iter().map(|&name| name.to_owned()), ", ")

@@ -463,11 +463,3 @@ fn foreign_text_cannot_control_a_terminal_or_a_shell() {
         "bellwether endpoint app 'unix:/it'\\''s $x' undrain"
     );
 }
-
-#[test]
-fn one_slow_request_is_not_a_hang() {
-    assert!(hanging_requests("app", 1, &["10.0.0.1:80"]).is_none());
-    assert!(hanging_requests("app", 2, &["10.0.0.1:80"]).is_some());
-    // Without endpoints, the request waits for a leader that is known to fail its health check.
-    assert!(hanging_requests("app", 1, &[]).is_some());
-}
