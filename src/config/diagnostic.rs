@@ -403,6 +403,8 @@ pub struct Diagnostic {
     pub(crate) cause: Option<crate::Cause>,
     /// True if the labels are at directives of another proxy, of whose lines only the names may be shown.
     pub(crate) is_pasted: bool,
+    /// The value to which YAML has joined those directives, if it has.
+    pub(crate) folded_into: Option<Span>,
     /// True for a hint that is shown without `-v`.
     is_notice: bool,
 }
@@ -447,6 +449,7 @@ impl Diagnostic {
             label_otherwise: None,
             cause: None,
             is_pasted: false,
+            folded_into: None,
             is_notice: false,
         }
     }

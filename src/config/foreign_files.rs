@@ -4,7 +4,7 @@
 
 use crate::Config;
 use crate::advice::pasted;
-use crate::diagnostic::{Diagnostic, Diagnostics, FileId, Span};
+use crate::diagnostic::{Diagnostic, Diagnostics, FileId, Severity, Span};
 use crate::yaml::{Node, NodeKind, Style};
 
 const MIGRATING: &str =
@@ -57,7 +57,9 @@ pub(crate) fn blame(found: Diagnostics) -> Diagnostics {
             errors.first()?;
             recognise(file, &source.text).or_else(|| pasted_lines(file, &source.text, &errors))
         });
-    let Some(problem) = foreign else { return found };
+    let Some(problem) = foreign.or_else(|| spoilt_value(&found)) else {
+        return found;
+    };
     let mut out = Diagnostics::new(found.sources);
     out.secrets = found.secrets;
     out.push(problem);
@@ -145,11 +147,21 @@ pub(crate) fn folded_lines(node: &Node, out: &mut Diagnostics) {
             )
             .at(evident.span, "YAML joins this line to the value above it")
             .help("replace the lines with our settings; if they are meant as text, put the value in quotes");
-            let warning = pasted::with_lines(warning, found.iter().map(Directive::line));
+            let mut warning = pasted::with_lines(warning, found.iter().map(Directive::line));
+            warning.folded_into = Some(node.span);
             out.push(warning);
         }
         _ => {}
     }
+}
+
+/// One error for folded directives that have made their value invalid. The value's own error would quote their arguments.
+fn spoilt_value(found: &Diagnostics) -> Option<Diagnostic> {
+    let mut problem = (found.iter())
+        .find(|problem| (problem.folded_into).is_some_and(|value| found.has_errors_within(value)))?
+        .clone();
+    (problem.severity, problem.code) = (Severity::Error, "E0101");
+    Some(problem)
 }
 
 /// First words of lines that only HAProxy has. Those of nginx are known by their last character.

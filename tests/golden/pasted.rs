@@ -241,6 +241,20 @@ fn directives_that_yaml_joins_to_a_value_get_a_warning() {
 }
 
 #[test]
+fn a_value_that_folded_directives_make_invalid_is_not_quoted() {
+    for value in ["timeout: 5s", "match:\n      path_prefix: /api"] {
+        let text = route(&format!("{value}\n          stats auth admin:sesame"));
+        let (output, after) = advised(&text);
+        assert!(output.starts_with("error[E0101]"), "{output}");
+        assert!(
+            output.contains("`stats") && !output.contains("sesame"),
+            "{output}"
+        );
+        assert_eq!(after, text);
+    }
+}
+
+#[test]
 fn no_change_drops_a_protection_or_the_rest_of_a_path() {
     for (text, said) in [
         (
