@@ -2,7 +2,8 @@
 //!
 //! Both go before the client's first request, in the extended protocol and without a Sync. So they take no round trip, and after a
 //! failure the server skips that request, even a Query. They are committed, or the client's `ROLLBACK` would bring the last session back.
-//! No rollback undoes `DISCARD SEQUENCES`, so that needs no transaction of its own unless the client's statement does.
+//! Even a statement that no rollback undoes needs that commit: from version 18, the server would otherwise run the client's Query in
+//! the same implicit transaction, acknowledge it, and leave it uncommitted.
 //!
 //! Invariant: until all of it is answered, nothing follows the first Sync or Query, and the client gets nothing.
 
@@ -15,7 +16,7 @@ use super::inspection;
 use super::link::Link;
 use super::message::{Command, Response, Target};
 use super::{PIECE, Session, Stage};
-use crate::frame::{self, Message};
+use crate::frame::Message;
 
 /// This overrides whatever default the last session had.
 const BEGIN: &str = "begin isolation level read committed";
@@ -47,9 +48,7 @@ impl Link {
     /// Removes what the last session has left, and applies these settings. A clean connection that has them is sent nothing.
     pub(super) fn hand_over(&mut self, mut cleanup: Cleanup, settings: &Assignments) {
         let start = self.peer.output.len();
-        if cleanup == Cleanup::Sequences && self.begins_with_data && self.backend.settings == *settings {
-            (self.backend.plans).run(&mut self.peer.output, DISCARD_SEQUENCES, 0, &[]);
-        } else if cleanup >= Cleanup::Reset
+        if cleanup >= Cleanup::Reset
             || ((cleanup == Cleanup::Sequences || self.backend.settings != *settings)
                 && !self.change_settings(settings, cleanup))
         {
@@ -173,31 +172,6 @@ impl Link {
 }
 
 impl Session {
-    /// True if the next request begins with a plain read or write, which does not mind following another statement in its transaction.
-    /// `VACUUM` would, and so would a `BEGIN` that chooses its isolation level.
-    pub(super) fn begins_with_data(&self) -> bool {
-        let Ok(Some(message)) = Message::first(&self.client.input, PIECE) else {
-            return false;
-        };
-        let mut content = message.content();
-        let text = match Command::of(message) {
-            Command::Query => content,
-            Command::Parse => {
-                frame::text(&mut content);
-                content
-            }
-            Command::Bind => {
-                frame::text(&mut content);
-                (self.statements.get(frame::text(&mut content))).map_or(&[][..], |statement| statement.text())
-            }
-            _ => return false,
-        };
-        let word = text.trim_ascii_start().get(..6).unwrap_or_default();
-        [b"select", b"insert", b"update", b"delete"]
-            .iter()
-            .any(|known| word.eq_ignore_ascii_case(*known))
-    }
-
     /// Gives up a primary whose handover has failed. It has skipped what the client has sent, so that goes to the next one.
     pub(super) fn leave_failed_handover(&mut self) {
         let failed = (self.primary).take_if(|link| {

@@ -24,8 +24,6 @@ pub(super) struct Link {
     pub(super) peer: Peer,
     pub(super) backend: Backend,
     pub(super) handover: Option<Handover>,
-    /// It was borrowed for a plain read or write.
-    pub(super) begins_with_data: bool,
     /// Another session has made its functions resolve their types.
     pub(super) has_foreign_types: bool,
     /// Its server reports only changes, and the client may have been told other values than the last session.

@@ -541,7 +541,7 @@ impl Session {
         let mut link = Link::new(backend);
         (link.is_later, link.is_pooled) = (true, is_pooled);
         if role == Role::Primary {
-            (link.is_untold, link.begins_with_data) = (is_pooled, self.begins_with_data());
+            link.is_untold = is_pooled;
             self.statements.forget_unkept();
             link.restore(&self.state, is_pooled);
             if self.listens() {

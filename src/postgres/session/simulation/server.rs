@@ -12,6 +12,7 @@ use crate::frame::{self, Message};
 const OWN: &str = "bellwether/";
 
 #[derive(Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Server {
     pub(super) database: Database,
     pub(super) input: BytesMut,
@@ -25,6 +26,8 @@ pub(super) struct Server {
     /// The time zone that it has last reported.
     reported: Option<String>,
     is_skipping: bool,
+    /// One of the proxy's own statements has opened an implicit transaction. From version 18, a Query does not end that.
+    has_own_implicit_transaction: bool,
     pub(super) is_cancelled: bool,
     pub(super) has_served_client: bool,
 }
@@ -56,6 +59,7 @@ impl Server {
                 self.portal = None;
             }
             self.is_skipping = result.is_err() && kind != b'Q';
+            self.has_own_implicit_transaction &= result.is_ok() && kind != b'S';
             if matches!(kind, b'Q' | b'S') {
                 self.ready(world);
             }
@@ -102,6 +106,10 @@ impl Server {
     fn handle(&mut self, kind: u8, mut content: &[u8], world: &mut World) -> Result<(), &'static str> {
         match kind {
             b'Q' => {
+                assert!(
+                    !self.has_own_implicit_transaction,
+                    "this Query would be acknowledged and never committed"
+                );
                 self.statements.remove("");
                 let query = text(&mut content);
                 let (script, label) = query.split_once(" -- ").unwrap_or((&query, ""));
@@ -161,6 +169,7 @@ impl Server {
                     }
                     self.statements
                         .retain(|name, _| sql != "discard all" || name.is_empty());
+                    self.has_own_implicit_transaction = !matches!(&*sql, "commit" | "discard all");
                     self.database.run_own(&sql, &values, world);
                     self.answer(Ok("DONE"))?;
                 }
