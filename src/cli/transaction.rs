@@ -85,11 +85,7 @@ async fn ask(args: &TransactionArgs, client: &AdminClient) -> Result<AdminRespon
         }
         (Some(id), None) => client.get(&format!("{PATH}/{}", encoded(id))).await,
         (Some(id), Some(command)) => {
-            let mut content = json!({ "step": args.step, "reason": args.reason });
-            // A proxy of an earlier version refuses the key, even as null.
-            if let Some(state) = &args.if_state {
-                content["if_state"] = json!(state);
-            }
+            let content = json!({ "step": args.step, "reason": args.reason, "if_state": args.if_state });
             client
                 .send(
                     "POST",

@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use crate::control::api::{self, Write};
-use crate::traffic::{OLD_CONTROLLER, OutsideCall, Past, Source, Traffic};
+use crate::traffic::{OutsideCall, Past, Source, Traffic};
 use crate::{Context as _, Result};
 
 pub(crate) const PATH: &str = "/v1/mesh/edges";
-/// Asks for the past of a namespace, or of all if no name follows. An older controller ignores it.
+/// Asks for the past of a namespace, or of all if no name follows.
 pub(crate) const HISTORY_QUERY: &str = "history=";
 /// The API server, through which the request goes, keeps `Authorization` for itself.
 pub(crate) const TOKEN_HEADER: &str = "x-bellwether-token";
@@ -50,9 +50,8 @@ pub(crate) struct Overview {
     /// Of the controller itself.
     pub(crate) problems: Vec<String>,
     pub(crate) secrets: Vec<SecretProblem>,
-    /// None from a controller that is older than the traffic view.
-    pub(crate) traffic: Option<Traffic>,
-    /// None unless the history was asked for, and the controller has one.
+    pub(crate) traffic: Traffic,
+    /// None unless the history was asked for.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) outside: Option<Vec<OutsideCall>>,
 }
@@ -251,17 +250,11 @@ fn failure(controller: &Name, error: &api::Error) -> String {
 impl Overview {
     /// Says on standard error what the traffic view lacks.
     pub(crate) fn print_notes(&self) {
-        let mut notes = Vec::new();
-        match &self.traffic {
-            None => notes.push(OLD_CONTROLLER.to_owned()),
-            Some(traffic) => {
-                notes.clone_from(&traffic.notes);
-                if let hidden @ 1.. = traffic.hidden_services {
-                    notes.push(format!(
-                        "Services hidden because you may not list pods in their namespaces: {hidden}."
-                    ));
-                }
-            }
+        let mut notes = self.traffic.notes.clone();
+        if let hidden @ 1.. = self.traffic.hidden_services {
+            notes.push(format!(
+                "Services hidden because you may not list pods in their namespaces: {hidden}."
+            ));
         }
         for note in notes {
             drop(writeln!(std::io::stderr(), "note: {note}"));
@@ -275,9 +268,7 @@ impl Overview {
         self.policies.retain(|policy| is_in(&policy.policy));
         self.routes.retain(|route| is_in(&route.route));
         self.secrets.retain(|secret| is_in(&secret.secret));
-        if let Some(traffic) = &mut self.traffic {
-            traffic.keep_only(namespace);
-        }
+        self.traffic.keep_only(namespace);
     }
 
     /// One line for each problem.
@@ -298,7 +289,7 @@ impl Overview {
             .secrets
             .iter()
             .map(|SecretProblem { secret, problem }| format!("Secret {secret} {problem}"));
-        let services = self.traffic.iter().flat_map(Traffic::findings);
+        let services = self.traffic.findings().into_iter();
         services
             .chain(pods)
             .chain(policies)
@@ -325,7 +316,7 @@ impl Overview {
                 edge.failed.to_string(),
             ]
         }));
-        let of_callers = self.traffic.as_ref().map(Traffic::table).unwrap_or_default();
+        let of_callers = self.traffic.table();
         let of_servers = match (self.edges.is_empty(), of_callers.is_empty()) {
             (false, _) => table(&rows),
             (true, false) => Vec::new(),
@@ -334,12 +325,7 @@ impl Overview {
             )],
         };
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-        let past = self
-            .traffic
-            .as_ref()
-            .map(|traffic| traffic.past(now))
-            .unwrap_or_default();
-        let objections = self.traffic.as_ref().map(Traffic::objections).unwrap_or_default();
+        let (past, objections) = (self.traffic.past(now), self.traffic.objections());
         let mut sections = vec![of_servers, of_callers, past, objections, self.findings()];
         sections.retain(|lines| !lines.is_empty());
         printable(&sections.join(&String::new()))

@@ -23,7 +23,6 @@ pub const MAX_WAIT_SECONDS: u64 = 10;
 /// What a pod has, and what it wants.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Poll {
     /// How long the controller may wait for a change.
     pub wait_seconds: u64,
@@ -39,15 +38,13 @@ pub struct Poll {
     pub followed: BTreeSet<String>,
     /// For `edges`, and for a change of the root.
     pub report: Report,
-    /// False from a sidecar of 0.4.0, which would refuse a file with `mesh.egress`.
-    #[doc(hidden)]
+    /// Every sidecar must set this, because a controller of 0.5.0 otherwise leaves the egress policies out of its files.
     pub enforces_egress: bool,
 }
 
 /// What a pod says about itself.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Report {
     /// Of its program.
     pub version: String,
@@ -61,16 +58,15 @@ pub struct Report {
     pub calls: Vec<Calls>,
     /// Its clusters with a leader.
     pub groups: Vec<GroupReport>,
-    /// IDs of the orders in its directory. None from a sidecar that is older than orders.
+    /// IDs of the orders in its directory. None from a Gateway, which has no directory.
     pub orders: Option<BTreeSet<u64>>,
-    /// None from a pod that is older than its part in the traffic view.
+    /// None from a Gateway pod that has no figures from its proxy.
     pub traffic: Option<Arc<TrafficReport>>,
 }
 
 /// Of one caller to one port.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Calls {
     /// `NAMESPACE/ACCOUNT`, or `plain`.
     pub peer: String,
@@ -89,7 +85,6 @@ pub struct Calls {
 /// What differs from the poll.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 #[expect(missing_debug_implementations, reason = "holds a ticket and passwords")]
 pub struct Answer {
     /// Where this replica is reached again. Another one may have to send the whole directory.
@@ -115,7 +110,6 @@ pub struct Answer {
 /// A certificate.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 #[expect(missing_debug_implementations, reason = "holds a ticket")]
 pub struct Issued {
     /// As PEM, with intermediates.
@@ -129,7 +123,6 @@ pub struct Issued {
 /// What only this pod gets.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 #[expect(missing_debug_implementations, reason = "holds passwords")]
 pub struct Own {
     /// As far as a sidecar reads it.

@@ -120,9 +120,9 @@ def the_application_sees_its_caller_and_never_loopback(client: Pod, server: Pod)
 
 
 @scenario
-def older_rules_show_what_they_can_and_status_names_the_rest(client: Pod, server: Pod) -> None:
+def without_their_chains_callers_appear_as_the_pod_and_status_says_so(client: Pod, server: Pod) -> None:
     plain = neighbour(client, "plain", 3)
-    for address in ("192.0.0.1", "192.0.0.2", "192.0.0.3", OUTSIDER):
+    for address in ("192.0.0.1", "192.0.0.3", OUTSIDER):
         give_address(plain, address, server)
     pair(client, server)
     server.serve((server.v4, DB), tell_source)
@@ -134,13 +134,10 @@ def older_rules_show_what_they_can_and_status_names_the_rest(client: Pod, server
             return connection.recv(100).decode()
 
     assert [seen(OUTSIDER) for _ in range(4)] == [OUTSIDER] * 4
-    # What is left are the rules of 0.2.0.
+    # What is left are the rules that a kernel without `nft_nat` gets.
     delete_chains(server, "application", "any_caller")
-    assert [seen(source) for source in (plain.v4, "192.0.0.1")] == [plain.v4, "192.0.0.1"]
-    assert get_from(plain, "192.0.0.2", (server.v4, HTTP))[1].split()[0] == "192.0.0.2"
     assert seen(OUTSIDER) == server.v4 and seen(plain.v6, server.v6) == server.v6
     status_has(server, "caller_hidden")
-    delete_chains(server, "caller")
     assert seen("192.0.0.1") == get_from(plain, "192.0.0.3", (server.v4, HTTP))[1].split()[0] == server.v4
 
 

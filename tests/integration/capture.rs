@@ -87,7 +87,7 @@ mod callers {
 
     scenarios! {
         the_application_sees_its_caller_and_never_loopback,
-        older_rules_show_what_they_can_and_status_names_the_rest,
+        without_their_chains_callers_appear_as_the_pod_and_status_says_so,
         an_ingress_controller_leads_outsiders_to_strict_pods,
         callers_are_counted_and_probes_are_not,
         a_route_belongs_to_its_service_under_every_name,

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use bellwether_snapshot::StateStore;
 
-/// Their share of the manifest, whose limit earlier versions have too.
+/// Their share of the manifest, whose size the new process limits.
 const MAX_BYTES: usize = super::MAX_MANIFEST / 2;
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -23,8 +23,7 @@
 //!  |<------------------ pauses, and lists of sessions |
 //! ```
 //!
-//! With an `identity`, the socket of `svid_relay` travels with the first byte. Earlier versions read that byte without room for
-//! a descriptor, so the kernel closes it.
+//! With an `identity`, the socket of `svid_relay` travels with the first byte.
 //!
 //! Invariants: until the new process has reported that it is ready, the old one serves as before. A failed handover
 //! leaves no process behind. Numbers are big endian.
@@ -74,10 +73,10 @@ struct Manifest {
     sockets: Vec<String>,
     /// Length of the state in bytes.
     state: usize,
-    /// Listeners with HTTP/3. Without any, earlier versions understand the exchange.
+    /// Listeners with HTTP/3.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     quic: Vec<QuicManifest>,
-    /// Not part of the state, which is also saved for a restart. Earlier versions ignore it.
+    /// Not part of the state, which is also saved for a restart.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     is_draining: bool,
     /// Not part of the state, because after a rollback an unknown field there would cost the orders themselves.

@@ -8,8 +8,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::edges::table;
 
-const TOO_OLD: &str = "its sidecar is too old for this command; restart the pod";
-
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Callers {
@@ -24,8 +22,8 @@ pub(crate) struct Callers {
 #[serde(default)]
 pub(crate) struct Caller {
     pub(crate) pod: String,
-    /// Those that it has received. None if it is older than orders.
-    pub(crate) orders: Option<BTreeSet<u64>>,
+    /// Those that it has received.
+    pub(crate) orders: BTreeSet<u64>,
     pub(crate) groups: Vec<GroupReport>,
 }
 
@@ -39,14 +37,6 @@ pub(super) struct Progress {
 }
 
 impl Callers {
-    /// A line for each that no order reaches.
-    pub(super) fn out_of_reach(&self) -> Vec<String> {
-        let old = self.pods.iter().filter(|caller| caller.orders.is_none());
-        old.map(|caller| format!("{}: {TOO_OLD}", caller.pod))
-            .chain(self.gaps.clone())
-            .collect()
-    }
-
     /// The shortest time after which a waiting write fails.
     pub(super) fn hold(&self) -> Option<Duration> {
         let groups = self.pods.iter().flat_map(|caller| &caller.groups);
@@ -56,11 +46,9 @@ impl Callers {
             .min()
     }
 
-    /// Of those that an order reaches.
     pub(super) fn progress(&self, order: u64) -> Progress {
         let mut progress = Progress::default();
         for Caller { pod, orders, groups } in &self.pods {
-            let Some(orders) = orders else { continue };
             let receipts = groups.iter().filter_map(|group| group.receipt.as_ref());
             let receipts = Vec::from_iter(receipts.filter(|receipt| receipt.order == order));
             let warnings = receipts.iter().flat_map(|receipt| &receipt.warnings);
@@ -118,7 +106,6 @@ mod tests {
             { "pod": "half", "orders": [7], "groups": [finished(7), finished(6)] },
             { "pod": "unaware", "orders": [6] },
             { "pod": "busy", "orders": [7], "groups": [{ "receipt": { "order": 7, "error": "no" } }] },
-            { "pod": "old" },
         ]);
         let callers: Callers = serde_json::from_value(json!({ "pods": pods })).unwrap();
         let progress = callers.progress(7);
@@ -126,6 +113,5 @@ mod tests {
         let awaited = progress.awaited.iter().filter_map(|line| line.split(':').next());
         assert_eq!(Vec::from_iter(awaited), ["half", "unaware"]);
         assert_eq!(progress.failed, ["busy: no"]);
-        assert_eq!(callers.out_of_reach(), [format!("old: {TOO_OLD}")]);
     }
 }

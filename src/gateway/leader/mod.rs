@@ -84,7 +84,7 @@ pub(crate) async fn run(options: Options) -> Result<()> {
     let callers = service.callers().await?;
     let lines = match options.order {
         None => {
-            warn(&callers.out_of_reach());
+            warn(&callers.gaps);
             callers.table()
         }
         Some(Verb::Pause) => {
@@ -95,7 +95,7 @@ pub(crate) async fn run(options: Options) -> Result<()> {
             if service.pause_left(&policy, &callers).is_some() {
                 return Err(format!("{} is paused; resume it first", service.name));
             }
-            warn(&callers.out_of_reach());
+            warn(&callers.gaps);
             let done = Box::pin(service.complete(Action::AcceptEpoch, callers.now, PATIENCE)).await?;
             vec![format!(
                 "{}: the order has reached {}.",
@@ -158,7 +158,7 @@ impl Service {
                 printable(lines)
             )
         };
-        let missed = [callers.out_of_reach(), gateways(policy)].concat();
+        let missed = [callers.gaps.clone(), gateways(policy)].concat();
         if !missed.is_empty() && !is_partial {
             return Err(refusal(
                 "nothing is paused, because some callers cannot be",
@@ -273,7 +273,7 @@ impl Service {
                 match self.callers().await {
                     Ok(callers) => {
                         progress = callers.progress(order);
-                        out_of_reach = callers.out_of_reach();
+                        out_of_reach = callers.gaps;
                     }
                     Err(error) => progress.awaited = vec![error],
                 }

@@ -7,10 +7,10 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bellwether_link::traffic::{Outbound, Protocol, TrafficReport};
+use bellwether_link::traffic::{Outbound, Protocol, TrafficReport, Verdict};
 use serde::{Deserialize, Serialize};
 
-use super::merge::{is_failing, is_outside_host, judged_calls};
+use super::merge::{is_outside_host, judged_calls};
 
 const PERIOD: u64 = 30;
 const PERIODS: usize = 30;
@@ -187,7 +187,7 @@ impl History {
         for row in &report.outbound {
             let recent = &row.activity.recent;
             let (calls, unsuccessful) = judged_calls(row, &recent.outcomes);
-            let is_failing = is_failing(report, row);
+            let is_failing = row.verdict == Verdict::Failing;
             let Some(to) = target(row).filter(|_| calls > 0 || is_failing) else {
                 continue;
             };
@@ -344,10 +344,7 @@ mod tests {
         let verdict = if failed > 0 { "failing" } else { "fine" };
         let row = json!({ "service": service, "activity": { "recent": recent }, "verdict": verdict });
         let outside = json!([["a.example", 443], ["<b>", 1]]);
-        serde_json::from_value(
-            json!({ "seconds": 10, "has_verdicts": true, "outbound": [row], "outside": outside }),
-        )
-        .unwrap()
+        serde_json::from_value(json!({ "seconds": 10, "outbound": [row], "outside": outside })).unwrap()
     }
 
     fn record(history: &mut History, workload: &str, report: &TrafficReport, elapsed: u64, second: u64) {

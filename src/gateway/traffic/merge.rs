@@ -35,18 +35,6 @@ pub(crate) fn is_outside_host(name: &str) -> bool {
     name == "(other)" || (!name.is_empty() && name.bytes().all(is_plain))
 }
 
-/// True if the `status` of the reporting pod says that users suffer from these calls.
-pub(super) fn is_failing(report: &TrafficReport, row: &Outbound) -> bool {
-    if report.has_verdicts {
-        return row.verdict == Verdict::Failing;
-    }
-    let mut about_it = report
-        .problems
-        .iter()
-        .filter(|(service, _)| service.as_ref() == Some(&row.service));
-    about_it.any(|(_, problem)| problem.hurts())
-}
-
 /// The number of calls from which a success rate is made, and of those that did not succeed. A pooled TCP connection carries many
 /// exchanges, and one that is given up must not outweigh them.
 pub(super) fn judged_calls(row: &Outbound, recent: &Outcomes) -> (u64, u64) {
@@ -268,16 +256,9 @@ impl<'a> ServiceSum<'a> {
             true => Pace::Overloaded,
             false => evidence.pace.min(row.pace),
         };
-        evidence.verdict = evidence.verdict.min(match row.verdict {
-            _ if port.is_overloaded || is_failing(caller.report, row) => Verdict::Failing,
-            // A sidecar of 0.4.0 keeps no verdict about old calls.
-            _ if !caller.report.has_verdicts
-                && row.activity.ends_in_failure
-                && row.activity.earlier.failed > 0 =>
-            {
-                Verdict::FailedLast
-            }
-            verdict => verdict,
+        evidence.verdict = evidence.verdict.min(match port.is_overloaded {
+            true => Verdict::Failing,
+            false => row.verdict,
         });
         evidence.is_denied |= row.egress == Some(EgressState::Denied) && current.denied > 0;
         evidence.waiting = evidence.waiting.saturating_add(row.waiting);

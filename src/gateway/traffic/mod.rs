@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 pub(crate) use self::history::{EdgeHistory, History, OutsideCall, Recorded};
 pub(crate) use self::merge::{Backend, Sidecar, Target, is_outside_host};
-pub(crate) use self::scope::{OLD_CONTROLLER, Past, Source};
+pub(crate) use self::scope::{Past, Source};
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]

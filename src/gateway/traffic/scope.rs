@@ -13,8 +13,6 @@ use crate::Result;
 use crate::control::api::{self, Write};
 use crate::edges::{HISTORY_QUERY, Overview, PATH, Viewer, find_controller};
 
-pub(crate) const OLD_CONTROLLER: &str =
-    "the controller is older than this command and does not collect the callers' traffic; upgrade its chart";
 const PARALLEL_REVIEWS: usize = 16;
 
 /// Whether the history and the outside hosts are wanted, which make the response much larger.
@@ -58,8 +56,7 @@ impl Source {
 
     /// The view with its history.
     pub(crate) async fn fetch(&self, namespace: Option<&str>) -> Result<Traffic> {
-        let overview = self.overview(namespace, Past::Included).await?;
-        overview.traffic.ok_or_else(|| OLD_CONTROLLER.to_owned())
+        Ok(self.overview(namespace, Past::Included).await?.traffic)
     }
 
     /// Neither the token nor the rights are kept, so a right that is withdrawn ends with the next call.
@@ -76,9 +73,8 @@ impl Source {
         if let Some(namespace) = namespace {
             overview.keep_only(namespace);
         }
-        if let Some(traffic) = &mut overview.traffic
-            && !self.may_list_pods("").await?
-        {
+        if !self.may_list_pods("").await? {
+            let traffic = &mut overview.traffic;
             let mut visible = BTreeSet::new();
             for some in Vec::from_iter(traffic.namespaces()).chunks(PARALLEL_REVIEWS) {
                 let reviews = Vec::from_iter(some.iter().map(|namespace| self.may_list_pods(namespace)));

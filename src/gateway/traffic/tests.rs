@@ -14,8 +14,6 @@ struct Mesh {
     /// By pod, whose first letter is its workload.
     reports: BTreeMap<&'static str, Value>,
     without_pods: &'static str,
-    /// The pods whose sidecars are of 0.4.0, and report no verdicts.
-    outdated: &'static [&'static str],
 }
 
 fn full(pod: &str) -> String {
@@ -90,8 +88,7 @@ impl Mesh {
 
     fn view(&self) -> Traffic {
         let read = |(pod, report): (&&str, &Value)| {
-            let mut report = TrafficReport::deserialize(report).unwrap();
-            report.has_verdicts = !self.outdated.contains(pod);
+            let report = TrafficReport::deserialize(report).unwrap();
             (Name::new(&pod[..1], pod), report)
         };
         let reports: Vec<_> = self.reports.iter().map(read).collect();
@@ -309,7 +306,7 @@ fn a_huge_report_is_cut_down_and_keeps_its_failures() {
 }
 
 #[test]
-fn reports_of_older_and_newer_sidecars_are_read() {
+fn reports_without_traffic_and_those_of_newer_sidecars_are_read() {
     assert!(
         Report::deserialize(json!({ "calls": [] }))
             .unwrap()
@@ -370,20 +367,6 @@ fn only_the_status_of_a_caller_says_whether_calls_fail() {
     assert_eq!(mesh.causes(), "");
     mesh.call("w", "b", &hundred(&["cancelled"], 1))["verdict"] = "failing".into();
     assert_eq!(mesh.causes(), "b/b does not respond in time");
-}
-
-#[test]
-fn the_verdict_of_an_older_sidecar_is_read_from_its_problems() {
-    for (state, expected) in [("covered", ""), ("refusing", "a/a fails with errors")] {
-        let mut mesh = Mesh {
-            outdated: &["w"],
-            ..Mesh::default()
-        };
-        mesh.call("w", "a", &hundred(&["failed"], 1));
-        mesh.call("w", "b", &hundred(&[], 0));
-        mesh.push("w", "problems", json!(["a/a", { "state": state }]));
-        assert_eq!(mesh.causes(), expected);
-    }
 }
 
 #[test]

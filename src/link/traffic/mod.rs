@@ -7,8 +7,6 @@ mod backlog;
 mod counts;
 mod window;
 
-use bellwether_core::status::Impact;
-#[doc(hidden)]
 pub use bellwether_core::status::is_often_rejected;
 use serde::{Deserialize, Serialize};
 
@@ -27,7 +25,6 @@ const MAX_TEXT: usize = 320;
 /// The traffic of one pod.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct TrafficReport {
     /// Length of the window that [`Activity::recent`] covers, in seconds.
     pub seconds: f64,
@@ -41,11 +38,9 @@ pub struct TrafficReport {
     pub problems: Vec<(Option<String>, StatusProblem)>,
     /// True if called ports or callers were left out.
     pub is_truncated: bool,
-    /// True if its rows say what `status` thinks of them. A sidecar of 0.4.0 says that only in `problems`.
-    #[doc(hidden)]
+    /// Every pod must set this, because a controller of 0.5.0 otherwise disregards the verdicts in its rows.
     pub has_verdicts: bool,
     /// The outside hosts that it has called since its start, each with a port.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub outside: Vec<(String, u16)>,
 }
@@ -53,7 +48,6 @@ pub struct TrafficReport {
 /// The calls to one port of a Service.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Outbound {
     /// `NAMESPACE/NAME`
     pub service: String,
@@ -76,29 +70,23 @@ pub struct Outbound {
     #[serde(skip_serializing_if = "is_default")]
     pub is_rerouted: bool,
     /// How the calls were addressed, which also tells what `service` names.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub addressed: Addressed,
     /// The Service whose routes have sent the calls to this one.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub via: Option<String>,
     /// What `status` says about these calls.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub verdict: Verdict,
     /// Number of requests or TCP connections that wait for a response.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub waiting: u64,
     /// Set if the egress policy objects to these calls.
-    #[doc(hidden)]
     #[serde(skip_serializing_if = "Option::is_none")]
     pub egress: Option<EgressState>,
 }
 
 /// What the application has connected to.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Addressed {
@@ -115,7 +103,6 @@ pub enum Addressed {
 }
 
 /// What `status` says about the calls of a row. The worst is first.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
@@ -130,7 +117,6 @@ pub enum Verdict {
 }
 
 /// The objection of an egress policy.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum EgressState {
@@ -144,7 +130,6 @@ pub enum EgressState {
 /// The calls of one caller to one port of the pod. Only `requests` and `denied` are counted.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Inbound {
     /// `NAMESPACE/ACCOUNT`, or `plain`.
     pub peer: String,
@@ -157,7 +142,6 @@ pub struct Inbound {
 /// How a sidecar treats a port.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Protocol {
     /// It parses requests, including those of gRPC.
     #[default]
@@ -170,7 +154,6 @@ pub enum Protocol {
 /// Whether a Service keeps up. The counts cannot tell, because they lack the requests that still wait. The worst is first.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Pace {
     /// Overload protection holds requests back, or its [`Backlog`] is growing.
     Overloaded,
@@ -185,7 +168,6 @@ pub enum Pace {
 /// A problem of `bellwether status`, with the field names of its JSON.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct StatusProblem {
     /// Its kind, for programs.
     pub cause: String,
@@ -201,16 +183,6 @@ pub struct StatusProblem {
     pub does: String,
     /// Advice for the operator.
     pub you: String,
-}
-
-impl StatusProblem {
-    /// True if users get errors or wait, or did until a moment ago.
-    #[doc(hidden)]
-    pub fn hurts(&self) -> bool {
-        [Impact::Refusing, Impact::Waiting, Impact::Recovering]
-            .map(Impact::name)
-            .contains(&&*self.state)
-    }
 }
 
 impl TrafficReport {

@@ -1,11 +1,11 @@
 //! Connections to the application that show the address of their caller, without any privilege.
 //!
 //! For an IPv4 caller `A.B.C.D` the proxy connects from `127.B.C.D` with the TTL `A`, and capture rules put the two together again.
-//! The rules of 0.2.0 ignore the TTL, so they restore only callers in the pod's own /8. IPv6 has a single loopback address, so there
-//! the proxy connects from `::1` to the *caller's* address, and two rules swap that into a connection from the caller to the pod.
+//! IPv6 has a single loopback address, so there the proxy connects from `::1` to the *caller's* address, and two rules swap that
+//! into a connection from the caller to the pod.
 //!
 //! Invariant: the application never sees the loopback address, which it may trust, and it sees the pod's own address for another
-//! caller only if the rules can do no better. The proxy cannot read the rules, which may be older than it is and may change while it
+//! caller only if the rules can do no better. The proxy cannot read the rules, which may lack these chains and may change while it
 //! runs, so it tests them with a datagram to itself.
 
 use std::cell::Cell;
@@ -20,7 +20,7 @@ use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream, UdpSocket};
 use tokio::time::Instant;
 
-use super::rules::{AS_ANY_CALLER, AS_CALLER, hop_limit_for};
+use super::rules::{AS_ANY_CALLER, hop_limit_for};
 use crate::tcp::{self, ConnectOptions};
 use crate::{Io, SocketAddress};
 
@@ -130,15 +130,12 @@ async fn connect_mapped(caller: Ipv4Addr, own: SocketAddr) -> io::Result<Option<
     };
     let [first, b, c, d] = shown.octets();
     let source = IpAddr::V4(Ipv4Addr::new(127, b, c, d));
-    for priority in [AS_ANY_CALLER, AS_CALLER] {
-        let tested = test_mapping(source, priority, first, own.ip()).await;
-        if unless_short(tested, own)? == Some(IpAddr::V4(shown)) {
-            let socket = bound_to(source)?;
-            ask_for_mapping(&SockRef::from(&socket), priority, first)?;
-            return socket.connect(own).await.map(Some);
-        }
+    if unless_short(test_mapping(source, first, own.ip()).await, own)? != Some(IpAddr::V4(shown)) {
+        return Ok(None);
     }
-    Ok(None)
+    let socket = bound_to(source)?;
+    ask_for_mapping(&SockRef::from(&socket), first)?;
+    socket.connect(own).await.map(Some)
 }
 
 /// The address that a test has seen. A lack of descriptors or ports says nothing about the rules, and callers can cause it, so it
@@ -173,8 +170,8 @@ fn ask_for_swap(socket: &SockRef<'_>, own: IpAddr) -> io::Result<()> {
 }
 
 /// Marks a socket for the rules that replace the first number of its source address.
-fn ask_for_mapping(socket: &SockRef<'_>, priority: u32, first: u8) -> io::Result<()> {
-    socket.set_priority(priority)?;
+fn ask_for_mapping(socket: &SockRef<'_>, first: u8) -> io::Result<()> {
+    socket.set_priority(AS_ANY_CALLER)?;
     socket.set_ttl_v4(first.into())
 }
 
@@ -185,9 +182,9 @@ async fn test_swap(own: IpAddr) -> io::Result<IpAddr> {
     source_seen(&sender, own).await
 }
 
-async fn test_mapping(source: IpAddr, priority: u32, first: u8, own: IpAddr) -> io::Result<IpAddr> {
+async fn test_mapping(source: IpAddr, first: u8, own: IpAddr) -> io::Result<IpAddr> {
     let sender = std::net::UdpSocket::bind((source, 0))?;
-    ask_for_mapping(&SockRef::from(&sender), priority, first)?;
+    ask_for_mapping(&SockRef::from(&sender), first)?;
     source_seen(&sender, own).await
 }
 

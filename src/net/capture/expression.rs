@@ -122,16 +122,6 @@ impl RuleExpressions {
             .translate(SOURCE_NAT, Ipv6Addr::LOCALHOST.into())
     }
 
-    /// `ip saddr 127.0.0.0/8 ip daddr FIRST.0.0.0/8 counter snat ip to ip saddr & 0.255.255.255 | FIRST.0.0.0`
-    pub(super) fn map_loopback_to(self, first: u8) -> Self {
-        let source = |rule: Self| rule.load(NETWORK_HEADER, 12, 4);
-        let to_network = self.for_network(IpNet::new_assert([first, 0, 0, 0].into(), 8));
-        let from_loopback = source(to_network).mask(&[255, 0, 0, 0]).equals(&[127, 0, 0, 0]);
-        source(from_loopback.add("counter", &attributes()))
-            .mask_and_xor(&[0, 255, 255, 255], &[first, 0, 0, 0])
-            .translate(SOURCE_NAT, [first, 0, 0, 0].into())
-    }
-
     /// `fib daddr type local`
     pub(super) fn for_this_host(self) -> Self {
         let (address_type, of_destination, local) = (3, 2, 2_u32);

@@ -28,17 +28,9 @@ pub struct InstalledRule {
 /// # Errors
 /// The error of the kernel; nothing has changed then.
 pub fn install(rules: &CaptureRules) -> io::Result<()> {
-    let addresses = own_addresses();
-    let networks = addresses.iter().filter_map(|address| match address {
-        IpAddr::V4(address) => Some(address.octets()[0]),
-        IpAddr::V6(_) => None,
-    });
-    let networks = networks.collect();
-    let with_callers = || rules.chains().into_iter().chain(rules.caller_chain(&networks));
+    let for_callers = rules.any_caller_chains(&own_addresses());
     // Only the chains for callers need the module `nft_nat`, and the proxy works without them.
-    replace(with_callers().chain(rules.any_caller_chains(&addresses)))
-        .or_else(|_| replace(with_callers()))
-        .or_else(|_| replace(rules.chains()))
+    replace(rules.chains().into_iter().chain(for_callers)).or_else(|_| replace(rules.chains()))
 }
 
 /// Addresses of this network namespace at which callers can reach an application.

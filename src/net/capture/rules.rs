@@ -15,8 +15,6 @@ use super::expression::{RuleExpressions, octets};
 pub(crate) const TO_SIDECAR: u32 = 5;
 /// The same for a connection to the application that is to show the address of its caller.
 pub(super) const AS_ANY_CALLER: u32 = 1;
-/// The same in the rules of 0.2.0, which can show only an IPv4 caller in the pod's own /8.
-pub(super) const AS_CALLER: u32 = 3;
 
 /// Hop limit by which a swapped IPv6 connection says which address of the pod it is for, because its destination is taken by
 /// the caller's. Addresses that differ in a single byte get different values, unless that byte is 0 in one and 255 in the other.
@@ -95,15 +93,11 @@ impl CaptureRules {
             .collect()
     }
 
-    /// A host's other rules may trust or translate the addresses of callers, so they are restored only in a pod.
-    const fn shows_callers(&self) -> bool {
-        self.inbound.is_some() && !self.is_host
-    }
-
     /// Shows any caller to the application. For the pod's IPv6 `addresses`, the first chain replaces the destination, which is the
     /// caller's address, and the second makes that address the source. IPv4 needs only the second.
     pub(super) fn any_caller_chains(&self, addresses: &BTreeSet<IpAddr>) -> Vec<RuleChain> {
-        if !self.shows_callers() {
+        // A host's other rules may trust or translate the addresses of callers, so they are restored only in a pod.
+        if self.inbound.is_none() || self.is_host {
             return Vec::new();
         }
         let (mut to_pod, mut from_caller) = (Vec::new(), Vec::new());
@@ -135,27 +129,6 @@ impl CaptureRules {
             nat("application", OUTPUT, DSTNAT, to_pod),
             nat("any_caller", POSTROUTING, SRCNAT, from_caller),
         ]
-    }
-
-    /// Restores the addresses of callers in a pod whose own ones begin with these numbers. Sidecars of 0.2.0 need this chain.
-    pub(super) fn caller_chain(&self, networks: &BTreeSet<u8>) -> Option<RuleChain> {
-        let mut rules = Vec::new();
-        for user in &self.except_users {
-            let of_proxy = RuleExpressions::default().with_priority(AS_CALLER).of_user(*user);
-            rules.extend(networks.iter().map(|first| {
-                (
-                    format!("let user {user} show callers in {first}.0.0.0/8"),
-                    of_proxy.clone().map_loopback_to(*first),
-                )
-            }));
-        }
-        self.shows_callers().then_some(RuleChain {
-            name: "caller",
-            kind: "nat",
-            hook: POSTROUTING,
-            priority: SRCNAT,
-            rules,
-        })
     }
 
     fn outbound_rules(&self, port: u16) -> Vec<DescribedRule> {

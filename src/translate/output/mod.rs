@@ -108,8 +108,7 @@ pub(crate) fn files(
         if identity.is_from_controller() {
             folder.put(IDENTITY_WANTED.to_owned(), "true\n");
         }
-        // A proxy with `identity` is not ready without a certificate, which the pods of an older version do not fetch. Together
-        // with `sidecars` they refuse it, and serve on until they are replaced.
+        // A proxy with `identity` is not ready without a certificate, so only a Gateway that calls sidecars gets that block.
         if needs()
             .flat_map(|needs| &needs.clusters)
             .any(|cluster| clusters.has_sidecars(cluster))

@@ -77,7 +77,6 @@ pub(crate) struct EgressPolicy {
 pub(crate) type EgressPolicies = BTreeMap<Arc<str>, Vec<EgressPolicy>>;
 
 /// True for the name or the address of one host.
-#[doc(hidden)]
 #[must_use]
 pub fn is_single_host(text: &str) -> bool {
     !text.contains('/') && matches!(text.parse(), Ok(HostPattern::Name(_) | HostPattern::Block(..)))
@@ -302,10 +301,6 @@ impl EgressPolicy {
         self.workloads
             .as_ref()
             .is_none_or(|names| names.iter().any(matches))
-    }
-
-    pub(crate) fn is_enforced(&self) -> bool {
-        self.entry["mode"] == "enforce"
     }
 
     pub(crate) const fn entry(&self) -> &Value {

@@ -25,16 +25,14 @@ fn texts(files: Files) -> BTreeMap<String, String> {
     files.into_iter().map(text).collect()
 }
 
-fn files(policies: &[Value], pod: &Pod) -> [BTreeMap<String, String>; 2] {
+fn files(policies: &[Value], pod: &Pod) -> BTreeMap<String, String> {
     let namespace = json!({ "kind": "Namespace", "metadata": { "name": pod.namespace() } });
     let (translator, _) = translate(&support::objects(&[policies, &[namespace]].concat()));
-    let files = translator.sidecar_files();
-    [files.of(pod), files.without_egress(pod)].map(|files| texts(files.expect("files")))
+    texts(translator.sidecar_files().of(pod).expect("files"))
 }
 
 fn sidecar(policies: &[Value], pod: &Pod) -> Compiled {
-    let [current, _] = files(policies, pod);
-    support::compile(&current).unwrap_or_else(|errors| panic!("{errors}"))
+    support::compile(&files(policies, pod)).unwrap_or_else(|errors| panic!("{errors}"))
 }
 
 /// Those of three hosts that the pod may call on port 443.
@@ -43,7 +41,7 @@ fn permitted(policies: &[Value], pod: &Pod) -> String {
     let listener = sidecar.snapshot.listener("out").expect("a listener");
     let address = "203.0.113.1:443".parse().expect("an address");
     let is_permitted = |host: &&str| {
-        listener.options().egress.as_ref().is_none_or(|egress| {
+        listener.egress.as_ref().is_none_or(|egress| {
             let verdict = egress.enforced.judge(address, Some(&format!("{host}.example")));
             !matches!(verdict, Verdict::Denied(_))
         })
@@ -76,13 +74,11 @@ fn a_pod_gets_the_policies_of_its_namespace_and_of_its_workload() {
 }
 
 #[test]
-fn an_older_sidecar_gets_the_files_that_it_would_get_without_the_policy() {
+fn a_rule_with_a_route_gives_its_host_a_route_and_opens_no_other_port() {
     let routed =
         "{ allow: [{ hosts: [pay.example], ports: [80], route: { timeout: 2s, circuit_breaker: {} } }] }";
     let (policies, pod) = ([egress("all", routed)], pod("default", "orders"));
-    let ([current, older], [plain, _]) = (files(&policies, &pod), files(&[], &pod));
-    assert_eq!(older, plain);
-    assert!(current["service-outside.yaml"].contains("egress/pay.example:80"));
+    assert!(files(&policies, &pod)["service-outside.yaml"].contains("egress/pay.example:80"));
     assert_eq!(permitted(&policies, &pod), "");
 }
 

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use bellwether_discovery::kubernetes::{EntryKind, Pod};
 use bellwether_link::Files;
-use bellwether_link::protocol::{Answer, Issued, MAX_WAIT_SECONDS, Own, Poll, Report};
+use bellwether_link::protocol::{Answer, Issued, MAX_WAIT_SECONDS, Own, Poll};
 use bellwether_translate::{Name, mesh};
 use http::StatusCode;
 use tokio::time::{Instant, timeout, timeout_at};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::super::serve::{Refusal, Reply, not_ready, refusal};
+use super::reports::unsupported_version;
 use super::ticket::Holder;
 use super::trust::Trust;
 use super::{Mesh, Translated, View, now};
@@ -35,9 +36,11 @@ impl Translated {
     fn own(&self, pod: &Pod, poll: &Poll) -> (u64, Own) {
         let mut own = Own::default();
         own.pod = serde_json::json!(pod);
-        let files = match poll.enforces_egress {
-            true => self.files.of(pod),
-            false => self.files.without_egress(pod),
+        // An unsupported sidecar gets no root file, so a new pod does not start. One that runs still gets certificates,
+        // endpoints and access rules, because withholding them would cause an outage and leave revoked callers admitted.
+        let files = match unsupported_version(&poll.report) {
+            Some(why) => Err(format!("this pod {why}")),
+            None => self.files.of(pod),
         };
         match files {
             Ok(files) => own.files = texts(&files),
@@ -132,7 +135,7 @@ impl Mesh {
             .filter(|service| views.borrow().leaders_of(service).is_some());
         let elapsed = self
             .reports
-            .record(holder, led.cloned().collect(), self.report_of(&waiting));
+            .record(holder, led.cloned().collect(), poll.report.clone());
         if let Some(traffic) = &poll.report.traffic {
             let elapsed = elapsed.unwrap_or(Duration::from_secs(MAX_WAIT_SECONDS));
             self.record_history(&waiting.name, traffic, elapsed);
@@ -151,21 +154,6 @@ impl Mesh {
             ));
         }
         self.reply(&view, holder, pod, poll)
-    }
-
-    /// The pod's report, with the one problem that an older sidecar cannot know of.
-    fn report_of(&self, waiting: &Waiting<'_>) -> Report {
-        let mut report = waiting.poll.report.clone();
-        let view = self.view.borrow();
-        let is_outdated = waiting.poll.directory.is_some() && !waiting.poll.enforces_egress;
-        let both = waiting.pod(&view).zip(view.translated.as_ref());
-        if is_outdated && both.is_some_and(|(pod, translated)| translated.files.restricts_egress(pod)) {
-            report.problems.push(
-                "has a sidecar that is too old for egress policies, so it can call any host; restart it"
-                    .to_owned(),
-            );
-        }
-        report
     }
 
     fn reply(&self, view: &View, holder: &Holder, pod: &Pod, poll: &Poll) -> Result<Reply, Refusal> {

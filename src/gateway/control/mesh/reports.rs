@@ -27,7 +27,7 @@ use crate::traffic::Recorded;
 use crate::{Context as _, Result};
 
 pub(crate) const REPORTS_PATH: &str = "/v1/mesh/reports";
-/// A path of its own, so that an older replica fails in place of naming no callers.
+/// Returns only what concerns leaders.
 pub(crate) const LEADER_REPORTS_PATH: &str = "/v1/mesh/reports/leaders";
 /// It is followed by the name of a namespace, or by none for all of them.
 pub(crate) const HISTORY_PATH: &str = "/v1/mesh/reports/history/";
@@ -316,7 +316,7 @@ impl Mesh {
             routes: self.gateways.lock().problems(),
             problems: failures,
             secrets: self.deleted_secrets.lock().iter().map(deleted_secret).collect(),
-            traffic: Some(traffic),
+            traffic,
             outside,
         }
     }
@@ -344,15 +344,29 @@ fn issuer_notice(end: Duration, now: Duration) -> Option<String> {
     ))
 }
 
+/// What to tell the operator of a pod whose version is older than 0.5.0. It begins with a verb.
+pub(super) fn unsupported_version(report: &Report) -> Option<String> {
+    let version = &report.version;
+    let minor: u32 = version.strip_prefix("0.")?.split('.').next()?.parse().ok()?;
+    (minor < 5).then(|| {
+        format!(
+            "runs {version}, but the controller supports only 0.5.0 and later, so egress policies and other settings may not \
+             apply to it; upgrade through each version in turn, and restart the pods after each step"
+        )
+    })
+}
+
 fn problems(report: &Report, roots: Option<u64>) -> Vec<String> {
     let mut problems = report.problems.clone();
     let version = env!("CARGO_PKG_VERSION");
-    problems.extend((report.version != version).then(|| {
-        format!(
-            "runs {}, and the controller {version}; restart it",
-            report.version
-        )
-    }));
+    if report.version != version {
+        problems.push(unsupported_version(report).unwrap_or_else(|| {
+            format!(
+                "runs {}, and the controller {version}; restart it",
+                report.version
+            )
+        }));
+    }
     problems.extend((report.roots != 0 && Some(report.roots) != roots).then(|| "has older roots".to_owned()));
     problems
 }
@@ -383,6 +397,21 @@ mod tests {
             let pod: Pod =
                 serde_json::from_value(json!({ "metadata": { "name": name, "labels": labels } })).unwrap();
             assert_eq!(pod.workload(), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_pod_before_0_5_0_is_told_to_upgrade_through_each_version() {
+        for (version, is_told) in [
+            ("0.2.0", true),
+            ("0.4.0", true),
+            ("0.5.0", false),
+            ("0.10.0", false),
+            ("1.0.0", false),
+        ] {
+            let report = Report::deserialize(json!({ "version": version })).unwrap();
+            let told = problems(&report, None).concat();
+            assert_eq!(told.contains("each version in turn"), is_told, "{version}");
         }
     }
 

@@ -114,10 +114,6 @@ impl Mesh {
             let pod = by_address.get(&address)?;
             (pod.namespace() == namespace).then(|| pod.name())
         });
-        let outdated = sidecars
-            .iter()
-            .filter(|sidecar| !sidecar.report.has_verdicts)
-            .count();
         let truncated = sidecars
             .iter()
             .filter(|sidecar| sidecar.report.is_truncated)
@@ -131,10 +127,6 @@ impl Mesh {
             (
                 "Sidecars that report only their failing and busiest Services and callers",
                 truncated,
-            ),
-            (
-                "Sidecars that are too old to report their calls to pods and outside hosts",
-                outdated,
             ),
         ];
         let gaps = gaps.into_iter().filter(|(_, count)| *count > 0);

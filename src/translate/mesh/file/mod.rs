@@ -19,7 +19,7 @@ use super::{Files, Identity, Pod, Services};
 use crate::api::Labels;
 use crate::kind::{Kind, Name};
 use crate::objects::{Object, Objects};
-use crate::policy::egress::{self, EgressPolicies, EgressPolicy};
+use crate::policy::egress::{self, EgressPolicies};
 use crate::translation::{Event, File, ROOT_FILE, Translation};
 use crate::yaml::{entry, keys};
 
@@ -206,33 +206,10 @@ impl SidecarFiles {
     /// # Errors
     /// Its rules are not known. A pod that has files must keep them, and a new one must wait.
     pub fn of(&self, pod: &Pod) -> Result<Files, String> {
-        self.with_egress(pod, &Vec::from_iter(self.egress_of(pod)))
-    }
-
-    /// The same for a sidecar that is older than egress policies, and would refuse a file that has one.
-    ///
-    /// # Errors
-    /// As for [`Self::of`].
-    #[doc(hidden)]
-    pub fn without_egress(&self, pod: &Pod) -> Result<Files, String> {
-        self.with_egress(pod, &[])
-    }
-
-    /// True if an egress policy is enforced for this pod.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn restricts_egress(&self, pod: &Pod) -> bool {
-        self.egress_of(pod).any(EgressPolicy::is_enforced)
-    }
-
-    fn egress_of(&self, pod: &Pod) -> impl Iterator<Item = &EgressPolicy> {
-        let policies = self.egress.get(pod.namespace()).into_iter().flatten();
-        policies.filter(|policy| policy.covers(pod))
-    }
-
-    fn with_egress(&self, pod: &Pod, policies: &[&EgressPolicy]) -> Result<Files, String> {
         let name = pod.namespace();
         let additions = self.additions(name)?;
+        let policies = self.egress.get(name).into_iter().flatten();
+        let policies = Vec::from_iter(policies.filter(|policy| policy.covers(pod)));
 
         let annotation = |key| pod.annotation(key).or_else(|| self.annotation(name, key));
         let mut mesh = additions.mesh.clone();
@@ -266,7 +243,7 @@ impl SidecarFiles {
             (ROOT_FILE.to_owned(), File::new(&root.concat())),
             (ROUTES_FILE.to_owned(), additions.routes.clone()),
         ]);
-        let routes = egress::routes(policies);
+        let routes = egress::routes(&policies);
         if !routes.is_empty() {
             files.insert(EGRESS_FILE.to_owned(), File::new(&format!("routes:\n{routes}")));
         }

@@ -113,7 +113,7 @@ impl View {
             let groups = last.report.groups.iter().filter(|group| group.service == name);
             Some(Caller {
                 pod: pod.to_string(),
-                orders: last.report.orders.clone(),
+                orders: last.report.orders.clone().unwrap_or_default(),
                 groups: groups.cloned().collect(),
             })
         });
