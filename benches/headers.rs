@@ -10,11 +10,11 @@ mod measure;
 
 use std::hint::black_box;
 
-use bellwether::message::forwarded::Trust;
-use bellwether::message::hygiene;
-use bellwether::wire::http1::encode::{self, ConnectionField};
-use bellwether::wire::http1::head::{self, Framing, HeadLimits, ParsedRequest, ResponseHead};
 use bellwether_headers::Headers;
+use bellwether_message::forwarded::Trust;
+use bellwether_message::hygiene;
+use bellwether_wire::http1::encode::{self, ConnectionField};
+use bellwether_wire::http1::head::{self, Framing, HeadLimits, ParsedRequest, ResponseHead};
 use bytes::BytesMut;
 use http::{Method, Version};
 use measure::measure;

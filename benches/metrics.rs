@@ -8,7 +8,7 @@ use std::io::{self, Write};
 use std::thread;
 use std::time::Duration;
 
-use bellwether::telemetry::{
+use bellwether_telemetry::{
     AccessFormat, AccessLog, AccessOutput, AccessRecord, AccessSettings, AttemptEnd, Direction, OutcomeLabel,
     Recorder, RecorderSettings, RequestEnd, Sink, WorkerId,
 };

@@ -9,13 +9,13 @@
 use std::hint::black_box;
 use std::net::IpAddr;
 
-use bellwether::message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
-use bellwether::message::request_id::RequestId;
-use bellwether::message::{hygiene, path};
-use bellwether::route::{
+use bellwether_headers::Headers;
+use bellwether_message::forwarded::{Hop, Scheme, Trust, TrustedProxies};
+use bellwether_message::request_id::RequestId;
+use bellwether_message::{hygiene, path};
+use bellwether_route::{
     ConnectionFacts, HostPattern, MatchSettings, PathMatch, Pattern, RequestView, RouteTable,
 };
-use bellwether_headers::Headers;
 use http::{HeaderName, HeaderValue, Method};
 
 const CLIENT: IpAddr = IpAddr::V4(std::net::Ipv4Addr::new(192, 0, 2, 7));

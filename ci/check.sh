@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Everything but the tests: formatting, lints, supply chain, released Rust items, documentation, examples, fuzz targets and models of
+# Everything but the tests: formatting, lints, supply chain, documentation, examples, fuzz targets and models of
 # concurrency. Installs what is missing, and stops at the first step that fails.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -24,7 +24,6 @@ if command -v shellcheck >/dev/null; then
 else
     ci/left-out.sh "shellcheck is not installed"
 fi
-# This also type-checks the programs in tests/released.
 cargo clippy --workspace --all-targets --locked -- -D warnings
 
 step "the quick tests reuse the build of cargo run"
@@ -36,7 +35,7 @@ fi
 
 step "Python types"
 # One file a run, because scripts in different folders share names.
-{ git ls-files '*.py' ':!tests'; git ls-files 'tests/released/*.py'; } | grep -vxFf ci/untyped.txt |
+git ls-files '*.py' ':!tests' | grep -vxFf ci/untyped.txt |
     PYTHONPATH=target/mypy xargs -n 1 python3 -m mypy --config-file ci/mypy.ini
 
 step "supply chain"
@@ -51,10 +50,6 @@ if have deny; then
 else
     ci/left-out.sh "cargo-deny: BELLWETHER_CI_DENY has switched it off"
 fi
-
-step "released Rust items"
-tests/released/controls.py
-tests/released/check.py
 
 step "documentation"
 RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked

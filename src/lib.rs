@@ -39,43 +39,8 @@
 //!   lines does not apply.
 //! - Load shedding measures the whole process, including your own memory and descriptors.
 //! - [`Proxy::shutdown`] skips `runtime.drain.min` and `wait_for_app`, because your program chooses the moment.
-//!
-//! # The other modules
-//!
-//! They are the crates that the executable is made of. Released public items keep their paths and signatures.
-//! New programs should use [`Proxy`] and [`Client`].
 
 mod library;
 
 pub use bellwether_app::embedded::Status;
 pub use library::{Client, Proxy};
-
-pub use bellwether_admin as admin;
-pub use bellwether_app as app;
-pub use bellwether_cli as cli;
-pub use bellwether_compile as compile;
-pub use bellwether_config as config;
-pub use bellwether_discovery as discovery;
-pub use bellwether_headers as headers;
-pub use bellwether_message as message;
-pub use bellwether_net as net;
-pub use bellwether_proxy as proxy;
-pub use bellwether_proxy::listen as server;
-pub use bellwether_raft as raft;
-pub use bellwether_remote as remote;
-pub use bellwether_route as route;
-pub use bellwether_store as store;
-pub use bellwether_telemetry as telemetry;
-pub use bellwether_wire as wire;
-
-/// The crate `bellwether-cluster`.
-pub mod cluster {
-    pub use bellwether_cluster::*;
-}
-
-/// The crate `bellwether-snapshot`, with the modules that were part of it in earlier versions.
-pub mod snapshot {
-    pub use bellwether_compile::diff::{self, Outline, SnapshotDiff};
-    pub use bellwether_compile::{self as compile, Compiled, Plan, check_restart_only, compile, dry_run};
-    pub use bellwether_snapshot::*;
-}

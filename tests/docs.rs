@@ -15,13 +15,13 @@ use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use bellwether::cli::Cli;
-use bellwether::config::read::ConfigReader;
-use bellwether::config::render::{self, Look};
-use bellwether::snapshot::compile;
-use bellwether::telemetry::names;
+use bellwether_cli::Cli;
+use bellwether_compile::compile;
+use bellwether_config::read::ConfigReader;
+use bellwether_config::render::{self, Look};
 use bellwether_core::Reason;
 use bellwether_core::blame::{Ending, blame};
+use bellwether_telemetry::names;
 use clap::{CommandFactory as _, Parser as _};
 
 fn root() -> &'static Path {

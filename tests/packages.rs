@@ -7,7 +7,7 @@ use std::ffi::OsString;
 use std::fs;
 use std::path::Path;
 
-use bellwether::cli::Cli;
+use bellwether_cli::Cli;
 use clap::CommandFactory as _;
 use clap_complete::Shell;
 

@@ -17,8 +17,9 @@ use super::content::{LimitedContent, read, said};
 use super::context::AdminContext;
 use super::overrides::{DEFAULT_TTL, MAX_TTL};
 use super::problem::{self, Problem};
+use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_config::units::Scalar as _;
-use bellwether_snapshot::{ActiveBreaker, Snapshot};
+use bellwether_snapshot::Snapshot;
 use bellwether_telemetry::WorkerId;
 
 #[derive(Debug, Serialize)]

@@ -199,7 +199,6 @@ pub struct EndpointChoice {
 }
 
 /// The endpoints that a snapshot from a file lacks, because only a running proxy looks them up.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct Unresolved {
     /// Endpoints that are given by a host name.
@@ -225,7 +224,6 @@ pub fn explain(
 ///
 /// # Errors
 /// The question is invalid.
-#[doc(hidden)]
 pub fn explain_with(
     snapshot: &Snapshot,
     unresolved: &Unresolved,

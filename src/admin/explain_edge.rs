@@ -64,20 +64,18 @@ pub(super) fn notes(
         };
         note("cors", format!("{}{verdict}", cors.origins.join(", ")));
     }
-    if let Some(options) = route.options() {
-        if let Some(files) = &options.files {
-            note("files", files.root.display().to_string());
-        }
-        for (what, space) in [
-            ("requests", &options.request_buffer),
-            ("responses", &options.response_buffer),
-        ] {
-            if let Some(space) = space {
-                note(
-                    "buffer",
-                    format!("{what}, large ones in {}", space.directory.display()),
-                );
-            }
+    if let Some(files) = &rules.files {
+        note("files", files.root.display().to_string());
+    }
+    for (what, space) in [
+        ("requests", &rules.request_buffer),
+        ("responses", &rules.response_buffer),
+    ] {
+        if let Some(space) = space {
+            note(
+                "buffer",
+                format!("{what}, large ones in {}", space.directory.display()),
+            );
         }
     }
     if route.cache().is_some() {
@@ -164,10 +162,7 @@ pub(super) fn of_files(route: &Route, view: &RequestView<'_>, usual: &str) -> Op
 fn conditions(rule: &AccessRule) -> String {
     let all = [
         rule.networks.listed().map(|networks| {
-            let networks: Vec<_> = networks
-                .iter()
-                .map(bellwether_route::live_addresses::describe)
-                .collect();
+            let networks: Vec<_> = networks.iter().map(ToString::to_string).collect();
             format!("an address in {}", networks.join(", "))
         }),
         rule.peers.as_ref().map(|peers| {

@@ -437,11 +437,7 @@ fn wants(settings: &MatchSettings) -> Vec<String> {
         wants.push(if is_https { "scheme https" } else { "scheme http" }.to_owned());
     }
     if !settings.client_ip.is_empty() {
-        let networks = settings
-            .client_ip
-            .iter()
-            .map(bellwether_route::live_addresses::describe)
-            .collect();
+        let networks = settings.client_ip.iter().map(ToString::to_string).collect();
         wants.push(format!("client_ip {}", or(networks)));
     }
     if let Some(connection) = &settings.connection {

@@ -237,7 +237,7 @@ fn endpoint(
     let member = names.snapshot.member(index, endpoint.state.id)?;
     let known = view.member(member)?;
     let (history, position) = known.position.clone().unzip();
-    let staleness = view.staleness(member, now, leadership.sources.interval);
+    let staleness = view.staleness(member, now);
     Some(GroupMemberView {
         address: Arc::clone(&endpoint.label),
         role: known.role.name().to_owned(),
@@ -564,7 +564,7 @@ pub(super) async fn hold_writes(
         }
         let evidence = format!("for {} at most: {reason}", most.written());
         push_event(context, cluster, "paused", evidence);
-        Ok((cluster.is_postgres(), leadership.max_wait()))
+        Ok((cluster.settings.is_postgres, leadership.max_wait()))
     })?;
     give(context, Some(name), Order::HoldAll(most)).await;
     let mut ending_sessions = Vec::new();

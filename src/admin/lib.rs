@@ -75,7 +75,6 @@ pub use explain::{
     EndpointChoice, ExplainedRequest, Explanation, HeaderValues, MatchedRoute, Near, QuestionError, Skipped,
     explain,
 };
-#[doc(hidden)]
 pub use explain::{Unresolved, explain_with};
 pub use fleet::{FleetRedisView, FleetView};
 pub use forecast::TransactionCase;

@@ -287,7 +287,7 @@ impl<'a> GroupReading<'a> {
                 .iter()
                 .filter(|said| said.is_own())
                 .max_by_key(|said| said.sent_at);
-            let staleness = self.view.staleness(member, now, self.leadership.sources.interval);
+            let staleness = self.view.staleness(member, now);
             MemberState {
                 address: endpoint.label.to_string(),
                 role: known.role.name().to_owned(),

@@ -63,7 +63,7 @@ impl Checker {
             }
             let began = self.control_cx.now();
             let written = (self.control_cx)
-                .with(&self.cluster, |cluster, _| cluster.written())
+                .with(&self.cluster, |cluster, _| cluster.settings.written)
                 .unwrap_or_default();
             let timeout = match written.has(Key::CheckTimeout) {
                 true => pace.timeout,
@@ -168,7 +168,6 @@ fn conclusion(
     let (opinion, reason) = match change {
         HealthChange::Up => (Opinion::Up, reason::CHECK_PASSED),
         HealthChange::Down(failure) => (Opinion::Down, word(failure)),
-        HealthChange::Protected => return,
     };
     let said = SourceOpinion {
         source: OpinionSource::Check,

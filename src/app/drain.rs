@@ -147,7 +147,7 @@ impl Supervisor {
             .load()
             .clusters
             .iter()
-            .filter(|cluster| cluster.is_postgres())
+            .filter(|cluster| cluster.settings.is_postgres)
         {
             cluster.keep_sessions(true);
             let cluster = Arc::clone(cluster);

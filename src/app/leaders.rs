@@ -27,13 +27,13 @@ use super::databases::Databases;
 use super::epochs::Epochs;
 use super::registries::Registries;
 use bellwether_admin::Awaited;
-use bellwether_cluster::Cluster;
-use bellwether_cluster::drill;
 use bellwether_cluster::group::login::{self, LoginReaction};
 use bellwether_cluster::group::question::{Language, MAX_ANSWER, MemberAnswer, Question, QuestionContext};
 use bellwether_cluster::group::{Leadership, presets};
-use bellwether_cluster::probe::{self, Call, CheckOutcome, CheckTarget};
+use bellwether_cluster::probe::{self, CheckOutcome, CheckTarget};
+use bellwether_cluster::{Cluster, drill};
 use bellwether_net::drill::DrillSwitch;
+use bellwether_remote::grpc::Call;
 use bellwether_telemetry::{EventDetails, EventKind, Label as _, LeaderChange, LeaderProbe, WorkerId};
 
 /// Task that finds the leader of one group.
@@ -94,7 +94,7 @@ impl LeaderKeeper {
             let now = self.control_cx.now();
             registries.follow(&self, &leadership);
             self.control_cx.with(&self.cluster, |cluster, _| {
-                (leadership.group).set_lists_one_server(cluster.options().lists_one_server);
+                (leadership.group).set_lists_one_server(cluster.settings.lists_one_server);
             });
             databases = Databases::follow(databases, &leadership, &mut self.rng);
             if now >= leadership.group.next_tick() {
@@ -386,7 +386,7 @@ impl LeaderKeeper {
     pub(super) fn count(&self, leadership: &Leadership, member: Member, result: LeaderProbe, now: Moment) {
         let view = &leadership.group.snapshot().view;
         let is_replica = view.leader_at(now).is_some_and(|leader| leader.member != member);
-        let staleness = view.staleness(member, now, leadership.sources.interval);
+        let staleness = view.staleness(member, now);
         self.control_cx.with(&self.cluster, |cluster, _| {
             cluster.metrics.leader_probed(WorkerId::CONTROL, result);
             if let (LeaderProbe::Answered, true, Some(Staleness::Proven(age))) =

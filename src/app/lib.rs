@@ -25,7 +25,6 @@ mod metrics_listener;
 mod namespaces;
 mod origins;
 mod pending_reload;
-mod planned_source;
 mod preflight;
 mod pressure;
 mod quic;

@@ -104,7 +104,7 @@ impl Supervisor {
             .tasks
             .discovery
             .get(&event.cluster)
-            .map(|source| &source.task.source)
+            .map(|source| &source.source)
         {
             Some(DiscoverySource::Http(http)) if http.consul().is_some() => "consul",
             _ => event.source.as_str(),

@@ -15,7 +15,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::members::{BATCH, members_of};
 use super::namespaces::NamespaceTasks;
-use super::planned_source::PlannedSource;
 use super::supervisor::Supervisor;
 use super::task_set::TaskSet;
 use super::{identity, reload};
@@ -65,8 +64,8 @@ impl ReloadRequests {
 /// Sources that the next configuration has and the running one lacks.
 pub(super) struct NewSources {
     /// Sources of the whole configuration, to recognise a further reload with the same ones.
-    planned: (Vec<PlannedSource>, Option<Arc<WorkloadIdentity>>),
-    tasks: TaskSet<Arc<str>, PlannedSource>,
+    planned: (Vec<DiscoveryTask>, Option<Arc<WorkloadIdentity>>),
+    tasks: TaskSet<Arc<str>, DiscoveryTask>,
     namespaces: NamespaceTasks,
     first_svid: JoinSet<()>,
     /// What the new identity still has from an earlier time in force. Nobody has kept its authorities up to date.
@@ -123,15 +122,14 @@ impl Supervisor {
         plan: &Plan,
         earlier: Option<NewSources>,
     ) -> Option<NewSources> {
-        let planned = (PlannedSource::all(plan), plan.identity.clone());
+        let planned = (plan.discovery.clone(), plan.identity.clone());
         let now = Instant::now();
         let began = match earlier {
             Some(earlier) if earlier.planned == planned => return Some(earlier),
             Some(earlier) => earlier.began,
             None => now,
         };
-        let is_running =
-            |source: &PlannedSource| self.tasks.discovery.get(&source.task.cluster) == Some(source);
+        let is_running = |source: &DiscoveryTask| self.tasks.discovery.get(&source.cluster) == Some(source);
         let new: Vec<_> = planned
             .0
             .iter()
@@ -154,7 +152,7 @@ impl Supervisor {
         let options = reload::watch_options(plan);
         let mut tasks = TaskSet::default();
         for source in &new {
-            let cancel = tasks.insert(Arc::clone(&source.task.cluster), source.clone());
+            let cancel = tasks.insert(Arc::clone(&source.cluster), source.clone());
             self.start_source(source, options, sender.clone(), cancel);
         }
         let running = &self.tasks.namespaces;
@@ -167,7 +165,7 @@ impl Supervisor {
             events,
             awaited: new
                 .iter()
-                .map(|source| (Arc::clone(&source.task.cluster), hosts(&source.task)))
+                .map(|source| (Arc::clone(&source.cluster), hosts(source)))
                 .collect(),
             results: BTreeMap::new(),
             began,
@@ -189,7 +187,7 @@ impl Supervisor {
             }
         }
         let running = self.cell.load();
-        for DiscoveryTask { cluster, source } in sources.planned.0.iter().map(|source| &source.task) {
+        for DiscoveryTask { cluster, source, .. } in &sources.planned.0 {
             // A source that is late must not empty a cluster that had configured endpoints so far.
             if self.registry.members(cluster).is_none()
                 && !matches!(source, DiscoverySource::Fixed(_))

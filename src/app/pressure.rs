@@ -190,7 +190,6 @@ impl Sampler {
         let signs = SelfMeasurements {
             lag: reading.lag,
             throttled: f64::from(reading.throttled),
-            failing_clusters: 0,
             memory: if reading.memory >= SHORT {
                 MemoryState::Short
             } else {

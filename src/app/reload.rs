@@ -18,7 +18,6 @@ use super::copies::{self, NewQueues};
 use super::heartbeats::Watcher;
 use super::leaders::LeaderKeeper;
 use super::pending_reload::{NewSources, PendingReload, ReloadRequests};
-use super::planned_source::PlannedSource;
 use super::sockets::{Fresh, Sockets};
 use super::stop_times::StopTimes;
 use super::supervisor::{Supervisor, Watched};
@@ -27,13 +26,13 @@ use super::worker::WorkerOrder;
 use super::{cluster_move, mesh, preflight, registry_move, replicas, report, scratch, systemd};
 use bellwether_admin::{ConfigText, Readiness, ReloadOutcome, ReloadReport, Security};
 use bellwether_cluster::{Cluster, Endpoint, probe};
-use bellwether_compile::diff;
-use bellwether_compile::{self as compile, Certificates, Compiled, Plan};
+use bellwether_compile::{self as compile, Compiled, Plan};
+use bellwether_compile::{DiscoveryTask, diff};
 use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics};
 use bellwether_discovery::{self as discovery, DiscoveryEvent, Task};
 use bellwether_net::tcp;
-use bellwether_snapshot::{Listener, Snapshot};
+use bellwether_snapshot::{Certificates, Listener, Snapshot};
 use bellwether_telemetry::{EventKind, Recorder, ReloadResult, ReloadTrigger};
 
 /// A valid configuration that differs from the one in force.
@@ -373,8 +372,11 @@ impl Supervisor {
         if let Some(controller) = &self.tasks.controller {
             controller.reconcile(&self.plan);
         }
-        let wanted = PlannedSource::all(&self.plan);
-        let services = Arc::clone(&self.cell.load().services);
+        let wanted = self.plan.discovery.clone();
+        let snapshot = self.cell.load();
+        let delays_readiness = |name: &str| {
+            (snapshot.cluster_named(name)).is_none_or(|cluster| cluster.settings.delays_readiness)
+        };
         self.tasks.namespaces.reconcile(
             &self.plan.discovery,
             &self.registry,
@@ -383,16 +385,16 @@ impl Supervisor {
         );
         let sources = wanted
             .iter()
-            .map(|source| (Arc::clone(&source.task.cluster), source.clone()));
+            .map(|source| (Arc::clone(&source.cluster), source.clone()));
         let mut to_start = self.tasks.discovery.reconcile(sources);
-        self.tasks.undiscovered.retain(|cluster, _| {
-            self.tasks.discovery.contains(cluster) && self.plan.delays_readiness(cluster)
-        });
+        self.tasks
+            .undiscovered
+            .retain(|cluster, _| self.tasks.discovery.contains(cluster) && delays_readiness(cluster));
         for source in &wanted {
-            let cluster = &source.task.cluster;
+            let cluster = &source.cluster;
             let is_new = to_start.contains_key(cluster);
             // A broken Service of a mesh must not make its callers unready.
-            let is_awaited = !services.by_name.contains_key(cluster) && self.plan.delays_readiness(cluster);
+            let is_awaited = !snapshot.services.by_name.contains_key(cluster) && delays_readiness(cluster);
             if is_new && is_awaited && self.registry.members(cluster).is_none() {
                 let what = format!("cluster {cluster}: first discovery answer");
                 let awaited = Readiness::wait_for(&self.admin.readiness, what);
@@ -412,12 +414,12 @@ impl Supervisor {
     /// Starts the source of a cluster.
     pub(super) fn start_source(
         &mut self,
-        source: &PlannedSource,
+        source: &DiscoveryTask,
         options: WatchOptions,
         events: mpsc::Sender<DiscoveryEvent>,
         cancel: CancellationToken,
     ) {
-        let task = &source.task;
+        let task = &source;
         let mut resolver = Arc::clone(&self.resolver);
         if let Some(servers) = &source.name_servers {
             Arc::make_mut(&mut resolver).servers = Some(servers.clone());

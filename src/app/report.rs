@@ -185,7 +185,7 @@ fn cluster_line(cluster: &Cluster, plan: &Plan, mask: &Mask) -> String {
     let health = checked.map_or_else(String::new, |probe| {
         format!(
             " · {}",
-            mask.quotation(&check(&probe.settings, cluster.options().check_steps.is_some()))
+            mask.quotation(&check(&probe.settings, cluster.settings.check_steps.is_some()))
         )
     });
     format!(

@@ -21,41 +21,36 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::access_files::{AccessFiles, AccessNews, Lifecycle};
 use super::acme::AcmeTask;
-use super::checks;
 use super::control_cx::ControlContext;
 use super::drain::{Leaving, Replacement};
 use super::epochs::Epochs;
 use super::namespaces::NamespaceTasks;
 use super::origins::Origins;
 use super::pending_reload::{self, PendingReload};
-use super::planned_source::PlannedSource;
 use super::sockets::{Fresh, Sockets};
 use super::stop_times::StopTimes;
-use super::systemd;
 use super::task_set::TaskSet;
-use super::test_connects;
 use super::traces::SpanExportTask;
 use super::transactions::StoreKeeper;
 use super::upgrade::{NotReplaced, Successor};
 use super::upkeep::upkeep;
 use super::worker::Handle;
+use super::{checks, systemd, test_connects};
 use bellwether_admin::{AdminContext, Awaited, OperatorCommand};
-use bellwether_cluster::Cluster;
 use bellwether_cluster::health::{self, SourceOpinion};
-use bellwether_cluster::heartbeat;
 use bellwether_cluster::outliers::EventContext;
-use bellwether_cluster::probe;
-use bellwether_compile::{Certificates, Plan};
+use bellwether_cluster::{Cluster, heartbeat, probe};
+use bellwether_compile::{DiscoveryTask, Plan};
 use bellwether_config::Document;
 use bellwether_config::diagnostic::Diagnostics;
 use bellwether_discovery::{self as discovery, DiscoveryEvent};
 use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
 use bellwether_net::tls::WorkloadIdentity;
-use bellwether_snapshot::Snapshot;
 use bellwether_snapshot::cell::Cell;
 use bellwether_snapshot::memory::address_of;
 use bellwether_snapshot::registry::StateStore;
+use bellwether_snapshot::{Certificates, Snapshot};
 use bellwether_telemetry::{
     AccessLog, ConfigInForce, DrainState, EndpointLabel, EventDetails, EventKind, Events, IsShown, Label,
     ReloadResult, ReloadTrigger, Vitals, WorkerId,
@@ -113,7 +108,7 @@ pub struct Supervisor {
 /// Background tasks, by their keys.
 #[derive(Default)]
 pub(super) struct Tasks {
-    pub(super) discovery: TaskSet<Arc<str>, PlannedSource>,
+    pub(super) discovery: TaskSet<Arc<str>, DiscoveryTask>,
     pub(super) namespaces: NamespaceTasks,
     pub(super) mesh: super::mesh::MeshTasks,
     pub(super) controller: Option<super::mesh::Controller>,

@@ -31,7 +31,7 @@ pub(super) fn upkeep(agenda: &Agenda, event_cx: EventContext<'_>, rng: &mut Prng
         .iter()
         .find_map(|listener| listener.capture.as_ref())
     {
-        let overloaded = snapshot.overloaded_among([], now);
+        let overloaded = snapshot.overloaded([], now);
         let worst = overloaded
             .iter()
             .max_by(|a, b| a.report.shed.total_cmp(&b.report.shed));

@@ -29,7 +29,6 @@ mod store;
 mod tests;
 mod vary;
 
-#[doc(hidden)]
 pub use self::{
     conditions::{Selection, remove_conditions, select},
     content::{Content, ContentReader, ContentWriter, Piece},

@@ -11,7 +11,6 @@ const SAMPLE: usize = 8;
 
 impl ClusterState {
     /// The requests that wait for their responses under a configured limit.
-    #[doc(hidden)]
     pub fn bulkhead(&self) -> &Bulkhead {
         &self.bulkhead
     }
@@ -19,14 +18,12 @@ impl ClusterState {
 
 impl Cluster {
     /// True if the operator has limited the work at the endpoints.
-    #[doc(hidden)]
     #[inline]
     pub fn is_bounded(&self) -> bool {
         self.settings.max_in_flight.is_some() || self.settings.max_in_flight_per_endpoint.is_some()
     }
 
     /// True if a limit is near enough for it to matter who holds its slots.
-    #[doc(hidden)]
     pub fn is_contended(&self) -> bool {
         let settings = &self.settings;
         let adaptive = self.adaptive_limit().filter(|(_, mode)| *mode == Mode::Enforce);
@@ -46,7 +43,6 @@ impl Cluster {
     }
 
     /// True if an operation may not have another slot, because other operations need them.
-    #[doc(hidden)]
     pub fn holds_back(&self, page: Page, now: Moment) -> bool {
         let slots = || {
             let of_endpoints = (self.settings.max_in_flight_per_endpoint)

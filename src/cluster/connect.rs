@@ -125,7 +125,7 @@ pub(super) async fn open(
     let of_mesh = || cluster.mesh_hop(endpoint).map(|hop| Arc::clone(hop.tls.client()));
     let tls = cluster.tls.clone().or_else(of_mesh);
     let version = tls.as_ref().map_or(0, |tls| tls.trust_version());
-    let (wheel, http2) = (&tools.wheel, Http2Client::new(tools, cluster.keepalive()));
+    let (wheel, http2) = (&tools.wheel, Http2Client::new(tools, cluster.settings.keepalive));
     let opening = |io| handshakes(io, cluster, endpoint, speaks, http2, worker);
     let way = Way {
         client,
@@ -169,7 +169,7 @@ pub async fn test_connect(cluster: &Cluster, endpoint: &Endpoint) -> Result<(), 
         };
         let (io, _) = introduce(connected, cluster, endpoint, way).await?;
         if let Some(tls) = &cluster.tls {
-            let secured = match cluster.is_postgres() {
+            let secured = match cluster.settings.is_postgres {
                 true => tls.connect_unnamed(io, &endpoint.host).await,
                 false => tls.connect(io, &endpoint.host).await,
             };
@@ -268,7 +268,7 @@ async fn in_time<T, F: Future<Output = Result<T, ConnectError>>>(
 
 /// Time limit for what follows TCP's handshake.
 fn handshake_timeout(cluster: &Cluster, endpoint: &Endpoint) -> Duration {
-    let is_extended = (cluster.tls.is_some() && cluster.options().has_auto_connect_timeout)
+    let is_extended = (cluster.tls.is_some() && cluster.settings.has_auto_connect_timeout)
         || cluster.mesh_hop(endpoint).is_some();
     match is_extended {
         true => cluster.settings.connect_timeout.max(TLS_HANDSHAKE),
@@ -334,7 +334,7 @@ async fn introduce(
         announce(&mut io, version, way.client).await.map_err(failed)?;
     }
     if cluster.tls.is_some()
-        && cluster.is_postgres()
+        && cluster.settings.is_postgres
         && !request_postgres_tls(&mut io).await.map_err(failed)?
     {
         return Err(ConnectError::Tls(

@@ -319,13 +319,11 @@ impl Exchange {
     }
 
     /// True if the exchange has an HTTP/1.1 connection to itself.
-    #[doc(hidden)]
     pub const fn is_http1(&self) -> bool {
         matches!(self.kind, ExchangeKind::Http1 { .. })
     }
 
     /// Closes the sending side of an HTTP/1.1 connection. If that fails, reading the response fails too.
-    #[doc(hidden)]
     pub fn poll_half_close(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.kind {
             ExchangeKind::Http1 { exchange, .. } => exchange.poll_half_close(cx).map(drop),

@@ -140,13 +140,11 @@ impl RequestQueue {
     }
 
     /// Who holds the slots for which the queue waits. Whoever takes one counts it here.
-    #[doc(hidden)]
     pub fn shares(&self) -> &Shares {
         &self.shares
     }
 
     /// Takes a request that has to wait, so that the status can name who holds most of the slots.
-    #[doc(hidden)]
     pub fn note_holders(
         &self,
         flow: Flow,
@@ -159,7 +157,6 @@ impl RequestQueue {
     }
 
     /// Sentences that name who holds most of the slots, if anybody does.
-    #[doc(hidden)]
     pub fn describe_holders(&self, now: Moment) -> Option<String> {
         self.holders.get()?.lock().describe(now)
     }
@@ -168,7 +165,6 @@ impl RequestQueue {
     ///
     /// # Errors
     /// As there.
-    #[doc(hidden)]
     pub async fn wait_fairly<T>(
         &self,
         flow: Flow,

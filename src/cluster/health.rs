@@ -128,7 +128,7 @@ impl Cluster {
     /// True if the endpoint gets no write in a panic.
     pub(super) fn is_standby(&self, index: usize) -> bool {
         let state = &self.endpoints[index].state;
-        !self.written().has(Key::Panic)
+        !self.settings.written.has(Key::Panic)
             && state.availability().is_down_by(OpinionSource::Check)
             && state.standby.is_standby(&self.state.last_pass)
     }

@@ -48,7 +48,7 @@ impl Cluster {
 
     /// Health of this process, as far as it extends the silence that is allowed.
     fn heartbeat_score(&self, event_cx: EventContext<'_>) -> Score {
-        match self.written().has(Key::HeartbeatTimeout) {
+        match self.settings.written.has(Key::HeartbeatTimeout) {
             true => Score::WELL,
             false => event_cx.score,
         }

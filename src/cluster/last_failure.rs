@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bellwether_core::Moment;
-use bellwether_core::status::CLOSES_UNANSWERED;
 use parking_lot::Mutex;
 
 use bellwether_telemetry::UpstreamFailure;
@@ -77,7 +76,7 @@ impl LastFailure {
             UpstreamFailure::ConnectRefused => "refuses connections",
             UpstreamFailure::ConnectTimeout => "does not accept connections in time",
             UpstreamFailure::Tls => &format!("fails the TLS handshake ({})", self.tls_error.lock()),
-            UpstreamFailure::Reset => CLOSES_UNANSWERED,
+            UpstreamFailure::Reset => "closes connections without a response",
             UpstreamFailure::Protocol => &match &*self.invalid.lock() {
                 // A handshake can fail in this way too, and has no such record.
                 Some(known) if at.since(known.at) < Duration::from_secs(1) => {

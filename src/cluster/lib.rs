@@ -20,14 +20,12 @@ mod http2_support;
 pub mod last_failure;
 mod liveness;
 mod mesh;
-mod options;
 pub mod outliers;
 mod overload;
 pub mod pool;
 pub mod postgres;
 pub mod probe;
 mod rejections;
-mod released;
 mod reported;
 mod seat;
 mod settings;
@@ -50,14 +48,6 @@ use bellwether_core::group::{Member, Operation, Set};
 use bellwether_core::last_response::LastResponse;
 use bellwether_core::limit::RequestClass;
 use bellwether_core::panic;
-// Modules that were part of this crate in earlier versions.
-pub use {
-    bellwether_discovery as discovery,
-    bellwether_remote::{
-        self as remote, client as http_client, collector, fleet, jwks, kubernetes, redis, workload_api,
-    },
-};
-
 pub use bellwether_core::pick::NoPick;
 use bellwether_core::pick::{self, AttemptNeeds, PickReason, Preference, Probing};
 use bellwether_core::shed::Priority;
@@ -70,7 +60,6 @@ pub use self::accept_queue::with_time_left;
 pub use self::gate::{QueueOptions, QueueRejection, RequestQueue};
 use self::group::Leadership;
 pub use self::mesh::{MeshHop, MeshSettings};
-pub use self::options::ClusterOptions;
 pub use self::overload::{OverloadOptions, OverloadState, QueuedBytes};
 pub use self::seat::{ClusterPlaces, ClusterSeat};
 pub use self::settings::{AdaptiveLimit, ClusterSettings, Protocol};
@@ -427,7 +416,7 @@ impl Cluster {
     }
 
     fn ejects_as_written(&self) -> bool {
-        self.written().has_ejection_rule() || self.has_exact_ejections()
+        self.settings.written.has_ejection_rule() || self.has_exact_ejections()
     }
 
     fn failures_in_a_row(&self, index: usize) -> u32 {
@@ -467,7 +456,7 @@ impl Cluster {
                 starting += weight;
             }
         }
-        let least = match self.written().has(Key::SlowStart) {
+        let least = match self.settings.written.has(Key::SlowStart) {
             true => 0.0,
             false => slow_start::floor(total, starting),
         };
@@ -575,7 +564,7 @@ impl pick::Candidates for ClusterCandidates<'_> {
     fn try_probe(&self, index: usize, now: Moment, _: &mut Prng) -> Option<Probe> {
         let settings = self.cluster.settings.outlier.as_ref()?;
         let ejection = &self.cluster.endpoints[index].state.ejection;
-        (!settings.returns_untested(self.cluster.written()))
+        (!settings.returns_untested(self.cluster.settings.written))
             .then(|| ejection.try_probe(&settings.ejection, now))?
     }
 

@@ -13,14 +13,12 @@ const MOST_QUEUED_BYTES: u64 = 64 << 20;
 
 /// Settings of the queue of an overloaded cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OverloadOptions {
     /// Greatest number of requests that wait.
     pub max_queue: u32,
     /// An explicit `queue_timeout`.
     pub queue_timeout: Option<Duration>,
     /// True if writes are held back too, which takes an explicit `overload_protection: true`.
-    #[doc(hidden)]
     pub holds_writes: bool,
 }
 
@@ -65,7 +63,6 @@ impl OverloadState {
     }
 
     /// Time at which the leader last changed.
-    #[doc(hidden)]
     pub fn last_leader_change(&self) -> Moment {
         Moment::from_nanos(self.leader_changed.load(Ordering::Relaxed))
     }
@@ -103,6 +100,6 @@ impl Cluster {
     /// The state of the overload protection, if it is on and engaged.
     pub fn overload_report(&self, now: Moment) -> Option<Report> {
         let report = self.state.overload.protection.report(now)?;
-        self.options().overload.and(Some(report))
+        self.settings.overload.and(Some(report))
     }
 }

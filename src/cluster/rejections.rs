@@ -14,7 +14,6 @@ const COMPARED: usize = 8;
 
 impl Endpoint {
     /// The sample of its responses; none without outlier detection.
-    #[doc(hidden)]
     #[inline]
     pub fn responses(&self) -> Option<&ResponseSample> {
         Some(self.stats.as_ref()?.responses())
@@ -41,7 +40,7 @@ impl Cluster {
                 .is_some_and(|settings| settings.failure_rate.is_some())
             && ![Key::ServerErrors, Key::GatewayErrors, Key::FailureRate]
                 .into_iter()
-                .any(|key| self.written().has(key))
+                .any(|key| self.settings.written.has(key))
     }
 
     /// The weight of an endpoint, and the others that it is compared with, each with its weight.
@@ -101,7 +100,6 @@ impl Cluster {
     }
 
     /// An operation to which the endpoints in rotation respond differently.
-    #[doc(hidden)]
     pub fn disagreement(&self, now: Moment) -> Option<Disagreement> {
         let usable = self.endpoints.iter().filter(|endpoint| endpoint.is_usable());
         let samples: Vec<_> = usable

@@ -1,15 +1,19 @@
 //! Settings of a cluster in one snapshot.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::adaptive::Range;
+use bellwether_core::written::{Key, WrittenKeys};
 use bellwether_core::{Mode, budget, outlier, panic};
 
-use super::liveness;
+use super::probe::Step;
+use super::{Cluster, liveness};
 use bellwether_message::sticky::StickyCookie;
 use bellwether_net::proxy_protocol;
 use bellwether_route::HashKey;
+use bellwether_wire::http2::client::Keepalive;
 
 /// Protocol spoken to endpoints.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -84,6 +88,34 @@ pub struct ClusterSettings {
     pub load_bound: Option<f32>,
     /// Cookie that keeps a client at one endpoint; `None` when off.
     pub sticky: Option<Arc<StickyCookie>>,
+    /// Keys that displace an automatic rule.
+    pub written: WrittenKeys,
+    /// Regular PINGs of new HTTP/2 connections.
+    pub keepalive: Option<Keepalive>,
+    /// True if a listener speaks PostgreSQL to the cluster. TLS then has to be requested.
+    pub is_postgres: bool,
+    /// Value of `health_check.steps`.
+    pub check_steps: Option<Arc<[Step]>>,
+    /// Value of `resolvers`; none for those of the system.
+    pub name_servers: Option<Vec<SocketAddr>>,
+    /// True if the proxy is not ready until the endpoints have been found.
+    pub delays_readiness: bool,
+    /// True for `connect_timeout: auto`, which does not include TLS.
+    pub has_auto_connect_timeout: bool,
+    /// True if `max_requests_per_connection` is written, also as `off`.
+    pub has_written_max_requests: bool,
+    /// Settings of the overload protection; none if it is off.
+    pub overload: Option<crate::OverloadOptions>,
+    /// Value of `tenant`.
+    pub tenant: Vec<HashKey>,
+    /// True if requests wait for a stalled primary beyond `leader.hold`, whose time limits are then defaults.
+    pub waits_out_stalls: bool,
+    /// True if `leader.max_age` is set, so that it does not follow Patroni's `ttl`.
+    pub has_explicit_max_age: bool,
+    /// True if the configuration names a single server, or only applications in front of a single database.
+    pub lists_one_server: bool,
+    /// True if a replica's server error is taken as a sign that the read has tried to write.
+    pub learns_writing_reads: bool,
 }
 
 impl ClusterSettings {
@@ -98,4 +130,27 @@ pub struct AdaptiveLimit {
     pub mode: Mode,
     /// Bounds of the limit.
     pub range: Range,
+}
+
+impl Cluster {
+    /// Tells the state that outlives a reload which settings are in force. Call it before the cluster serves.
+    ///
+    /// The queue and the statistics serve requests of several snapshots at once, so they follow the latest.
+    pub fn activate(&self) {
+        let keys = self.settings.written;
+        self.state.latest_limits.set(&self.settings);
+        self.state.gate.freed();
+        let is_fifo = keys.has(Key::QueueTimeout);
+        if self.state.written.replace(keys).has(Key::QueueTimeout) != is_fifo {
+            self.state.gate.set_fifo(is_fifo);
+        }
+        for stats in (self.endpoints.iter()).filter_map(|endpoint| endpoint.stats.as_ref()) {
+            stats.set_written(keys);
+        }
+        if let Some(leadership) = &self.leadership {
+            leadership
+                .group
+                .set_name_servers(self.settings.name_servers.clone());
+        }
+    }
 }

@@ -16,7 +16,7 @@ impl Cluster {
     /// True if the cluster is healthy and idle, and no timer is running for it.
     pub fn is_settled(&self, now: Moment) -> bool {
         // Other tasks change what is known about leaders and databases at any time.
-        let is_polled = self.leadership.is_some() || self.is_postgres();
+        let is_polled = self.leadership.is_some() || self.settings.is_postgres;
         let has_load = self.metrics.in_flight() > 0
             || self.state.gate.waiting() > 0
             || self.overload_report(now).is_some();

@@ -28,7 +28,6 @@ pub struct ClusterState {
     pub(super) latest_limits: super::gate::LatestLimits,
     /// Keys by which the queue was last set up.
     pub(super) written: AtomicKeys,
-    pub(super) overrides: super::released::Overrides,
     pub(super) last_pass: LastPass,
     pub(super) postgres: LazyLock<Arc<crate::postgres::Shared>>,
     pub(super) adaptive: OnceLock<Box<Adaptive>>,

@@ -64,6 +64,20 @@ pub(super) fn settings() -> ClusterSettings {
         zone: None,
         sticky: None,
         hash_on: Vec::new(),
+        written: bellwether_core::written::WrittenKeys::NONE,
+        keepalive: None,
+        is_postgres: false,
+        check_steps: None,
+        name_servers: None,
+        delays_readiness: true,
+        has_auto_connect_timeout: false,
+        has_written_max_requests: false,
+        overload: None,
+        tenant: Vec::new(),
+        waits_out_stalls: false,
+        has_explicit_max_age: false,
+        lists_one_server: false,
+        learns_writing_reads: false,
     }
 }
 

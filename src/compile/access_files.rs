@@ -6,18 +6,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use ipnet::IpNet;
-
 use bellwether_config::access_files::FileUses;
-use bellwether_config::units::Cidr;
-use bellwether_config::{Document, Many};
+use bellwether_config::units::AddressItem;
+use bellwether_config::{Document, Many, Sp};
 use bellwether_message::forwarded::TrustedProxies;
-use bellwether_route::live_addresses::AddressUse;
+use bellwether_route::addresses::{AddressFile, AddressUse, Addresses};
 use bellwether_snapshot::Snapshot;
-use bellwether_snapshot::access_files::{AccessFile, AccessFiles, AccessKey, AccessKind};
+use bellwether_snapshot::access_files::{AccessFile, AccessFiles, AccessKey, AccessKind, LiveEntries};
 
 /// An access file of a configuration.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct PlannedAccessFile {
     /// The live object.
@@ -31,8 +28,6 @@ pub struct PlannedAccessFile {
 pub(super) struct NamedFiles {
     running: Arc<AccessFiles>,
     named: Arc<AccessFiles>,
-    /// The files of addresses, by the block that stands for them in the document.
-    placeholders: BTreeMap<IpNet, AccessKey>,
     uses: BTreeMap<AccessKey, FileUses>,
 }
 
@@ -40,19 +35,13 @@ impl NamedFiles {
     /// Begins with the document's files of addresses. Those of users and keys are added as they are found.
     pub(super) fn new(document: &Document, running: Option<&Snapshot>) -> Self {
         let mut files = Self::default();
-        // A tolerant document has been given content that the running objects do not have.
-        if !document.recording.tolerates_damage()
-            && let Some(listener) = running.and_then(|running| running.listeners.first())
-        {
-            files.running = Arc::clone(&listener.options().access_files);
+        if let Some(running) = running {
+            files.running = Arc::clone(&running.access_files);
         }
-        for (placeholder, path, list) in document.recording.address_files() {
+        for (path, list) in document.recording.address_files() {
             files.add(AccessKind::Addresses, &path, || {
                 AccessFile::of_addresses(&path, &list)
             });
-            files
-                .placeholders
-                .insert(placeholder, (AccessKind::Addresses, path));
         }
         files
     }
@@ -75,32 +64,32 @@ impl NamedFiles {
         file
     }
 
-    /// The entries of a list, with a reference in place of each file.
-    pub(super) fn entries(&mut self, written: &Many<Cidr>, used: AddressUse) -> Vec<IpNet> {
-        let mut entry = |block: IpNet| self.use_file(block, used)?.reference(used);
-        written
-            .iter()
-            .map(|block| entry(block.0).unwrap_or(block.0))
-            .collect()
+    /// Compiles the entries of a list.
+    pub(super) fn entries(&mut self, written: &Many<AddressItem>, used: AddressUse) -> Vec<Addresses> {
+        let entry = |item: &Sp<AddressItem>| match &item.value {
+            AddressItem::Block(block) => Addresses::Fixed(*block),
+            AddressItem::File(path) => Addresses::File(self.use_file(path, used)),
+        };
+        written.iter().map(entry).collect()
     }
 
-    pub(super) fn trusted_proxies(&mut self, written: Option<&Many<Cidr>>) -> TrustedProxies {
+    pub(super) fn trusted_proxies(&mut self, written: Option<&Many<AddressItem>>) -> TrustedProxies {
         let mut blocks = Vec::new();
         let mut files = Vec::new();
-        for block in written.iter().flat_map(|blocks| blocks.iter()) {
-            match self.use_file(block.0, AddressUse::Identifies) {
-                Some(file) => files.push(file),
-                None => blocks.push(block.0),
+        for item in written.iter().flat_map(|items| items.iter()) {
+            match &item.value {
+                AddressItem::Block(block) => blocks.push(*block),
+                AddressItem::File(path) => files.push(self.use_file(path, AddressUse::Identifies)),
             }
         }
         (files.into_iter()).fold(TrustedProxies::new(blocks), |trusted, file| {
-            trusted.with_changing(file)
+            trusted.with_file(file)
         })
     }
 
-    /// The file that a block of the document stands for, whose use is noted; none for an ordinary block.
-    fn use_file(&mut self, block: IpNet, used: AddressUse) -> Option<Arc<AccessFile>> {
-        let key = self.placeholders.get(&block)?;
+    /// The addresses of a file, whose use is noted.
+    fn use_file(&mut self, path: &Path, used: AddressUse) -> AddressFile {
+        let key = (AccessKind::Addresses, path.to_owned());
         let added = match used {
             AddressUse::Admits => FileUses::Admits,
             AddressUse::Identifies | AddressUse::Blocks => FileUses::Keeps,
@@ -109,12 +98,22 @@ impl NamedFiles {
         if *uses != added {
             *uses = FileUses::Both;
         }
-        self.named.get(key).cloned()
+        match self.named.get(&key).map(|file| file.live()) {
+            Some(LiveEntries::Addresses(live)) => AddressFile {
+                live: Arc::clone(live),
+                used,
+            },
+            _ => unreachable!("a document names only the files of addresses that its recording has read"),
+        }
     }
 
-    /// The objects, for a listener to keep alive. All routes must have been compiled.
+    /// The objects. All routes must have been compiled.
     pub(super) fn all(&self) -> Arc<AccessFiles> {
         Arc::clone(&self.named)
+    }
+
+    pub(super) fn has_addresses(&self) -> bool {
+        self.named.keys().any(|(kind, _)| *kind == AccessKind::Addresses)
     }
 
     pub(super) fn planned(&self) -> BTreeMap<AccessKey, PlannedAccessFile> {

@@ -12,7 +12,7 @@ use super::{CompileContext, tls};
 use bellwether_config::access_files::AccessText;
 use bellwether_config::edge::{AllowEntry, AllowList, ForwardAuth, Jwt};
 use bellwether_config::route::HeaderEdits;
-use bellwether_config::units::{Cidr, FilePath};
+use bellwether_config::units::{AddressItem, FilePath};
 use bellwether_config::{Diagnostic, Document, Many, Sp};
 use bellwether_message::claims::{ClaimName, ClaimRule};
 use bellwether_message::jwt::{Audiences, IssuerKeys};
@@ -23,12 +23,12 @@ use bellwether_message::users::{BadUserLine, UserFile};
 use bellwether_net::tls::Alpn;
 use bellwether_remote::jwks::JwksSource;
 use bellwether_remote::{Server, Url};
-use bellwether_route::live_addresses::AddressUse;
+use bellwether_route::addresses::AddressUse;
 use bellwether_snapshot::access_files::{AccessFile, AccessKind, LiveEntries};
+use bellwether_snapshot::edge::LoginQuestion;
 use bellwether_snapshot::edge::{
     AccessRule, AllowedNetworks, LoginService, PasswordRule, TokenKeys, TokenRule,
 };
-use bellwether_snapshot::options::LoginQuestion;
 
 /// Greatest number of bad lines that are reported for one file.
 const MAX_REPORTED: usize = 10;
@@ -44,9 +44,9 @@ pub(super) fn login_clusters(document: &Document) -> Vec<&Sp<String>> {
 }
 
 /// Compiles a list of networks.
-pub(super) fn networks(written: Option<&Many<Cidr>>, cx: &mut CompileContext<'_>) -> AllowedNetworks {
-    written.map_or(AllowedNetworks(None), |networks| {
-        AllowedNetworks::indexed(cx.access_files.entries(networks, AddressUse::Admits))
+pub(super) fn networks(written: Option<&Many<AddressItem>>, cx: &mut CompileContext<'_>) -> AllowedNetworks {
+    written.map_or(AllowedNetworks::Any, |networks| {
+        AllowedNetworks::new(cx.access_files.entries(networks, AddressUse::Admits))
     })
 }
 
@@ -77,18 +77,18 @@ fn join_addresses(rules: Vec<AccessRule>) -> Vec<AccessRule> {
     if rules.len() <= AllowedNetworks::SHORT {
         return rules;
     }
-    let can_join = |rule: &AccessRule| rule.networks.0.is_some() && !rule.needs_request();
+    let can_join = |rule: &AccessRule| rule.networks.restricts() && !rule.needs_request();
     let mut joined = Vec::new();
     let mut rules = rules.into_iter().peekable();
     while let Some(mut rule) = rules.next() {
         if can_join(&rule) {
             let alike =
                 std::iter::from_fn(|| rules.next_if(|next| can_join(next) && next.peers == rule.peers));
-            let mut networks = rule.networks.listed().unwrap_or_default().to_vec();
+            let mut networks = rule.networks.listed().unwrap_or_default();
             for next in alike {
                 networks.extend(next.networks.listed().unwrap_or_default());
             }
-            rule.networks = AllowedNetworks::indexed(networks);
+            rule.networks = AllowedNetworks::new(networks);
         }
         joined.push(rule);
     }
@@ -161,9 +161,6 @@ fn read(
     let recording = &cx.document.recording;
     let content = recording.access_content(&written.path);
     let text = content.text();
-    if recording.tolerates_damage() {
-        return Some(text);
-    }
     if let Ok(bytes) = content.bytes() {
         recording.note(&written.path, bytes);
     }
@@ -327,28 +324,18 @@ fn names(written: &Many<String>) -> Vec<String> {
     usable.map(|name| name.value.clone()).collect()
 }
 
-/// The questions to the login services of a list; none if all are the usual one.
-pub(super) fn questions(written: &AllowList<AllowEntry>, cx: &mut CompileContext<'_>) -> Vec<LoginQuestion> {
-    if written
-        .logins()
-        .all(|login| login.headers.is_none() && !login.method.is_written())
-    {
-        return Vec::new();
-    }
-    let one = |login: &Sp<ForwardAuth>| {
-        let mut question = LoginQuestion::default();
-        question.method = login.method.value.clone();
-        question.headers = super::policy::written_edits(
-            &HeaderEdits {
-                set: login.headers.clone(),
-                add: None,
-                remove: None,
-            },
-            cx,
-        );
-        question
+/// What is special about the request to a login service; none if it is the usual one.
+fn question(login: &ForwardAuth, cx: &mut CompileContext<'_>) -> Option<LoginQuestion> {
+    let edits = HeaderEdits {
+        set: login.headers.clone(),
+        add: None,
+        remove: None,
     };
-    written.logins().map(one).collect()
+    let question = LoginQuestion {
+        method: login.method.value.clone(),
+        headers: super::policy::written_edits(&edits, cx),
+    };
+    (question != LoginQuestion::default()).then_some(question)
 }
 
 fn login(written: &ForwardAuth, cx: &mut CompileContext<'_>) -> Option<LoginService> {
@@ -390,6 +377,7 @@ fn login(written: &ForwardAuth, cx: &mut CompileContext<'_>) -> Option<LoginServ
             .sign_in
             .as_ref()
             .map(|page| SignInPage(page.value.clone())),
+        question: question(written, cx),
         cluster: written.cluster.value.clone(),
         route,
         target,

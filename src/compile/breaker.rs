@@ -11,12 +11,10 @@ use bellwether_core::breaker::{self, BreakerPair};
 use bellwether_core::group::Operation;
 
 use super::{CompileContext, route};
-use bellwether_cluster::active_breaker::BreakerSpec;
+use bellwether_cluster::active_breaker::{ActiveBreaker, BreakerSpec};
 use bellwether_config::policy as written;
 use bellwether_config::postgres::ListenerPostgres;
-use bellwether_snapshot::{
-    Action, ActiveBreaker, Breakers, ClusterId, Fallback, FallbackTo, Guards, RouteState,
-};
+use bellwether_snapshot::{Action, Breakers, ClusterId, Fallback, FallbackTo, Guards, RouteState};
 use bellwether_telemetry::{BreakerMetrics, Recorder};
 
 /// Shortest time after which a probe without a response no longer blocks other probes.

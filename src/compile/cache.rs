@@ -21,9 +21,9 @@ pub(super) fn rules(
     policy: &Policy,
     cx: &mut CompileContext<'_>,
 ) -> Option<CacheRules> {
-    let cache = policy.later().cache.value.as_ref()?;
+    let cache = policy.cache.value.as_ref()?;
     if !matches!(&route.action, Action::Forward(target) if !matches!(target, Target::Replicated(_))) {
-        let own = &written.policy.later().cache;
+        let own = &written.policy.cache;
         if own.is_written() {
             let label = "only responses from a `cluster` without `replicate` can be cached; remove `cache`";
             cx.error("E0205", "this route has nothing to cache", own.key, label);
@@ -52,7 +52,7 @@ pub(super) fn rules(
             },
             stale_while_revalidate: cache.stale_while_revalidate.value,
             max_response_size: cache.max_response_size.0,
-            max_size: cx.document.effective.runtime.later().cache.max_size.0,
+            max_size: cx.document.effective.runtime.cache.max_size.0,
         },
         version: version(route, written, policy, cx),
         // The other fields are a part of every key anyway, or are not the client's data.

@@ -7,12 +7,12 @@ use bellwether_core::group::Operation;
 use bellwether_core::retry::RetryOn;
 
 use super::{CompileContext, address, policy};
-use bellwether_cluster::{ClusterOptions, ClusterSettings, MeshSettings, OverloadOptions, Protocol};
+use bellwether_cluster::{ClusterSettings, MeshSettings, OverloadOptions, Protocol};
 use bellwether_config::listener::{Direction, Listener, PassOrRefuse};
 use bellwether_config::{Config, effective};
+use bellwether_core::written::WrittenKeys;
 use bellwether_message::edits::HeaderEdits;
 use bellwether_net::Address;
-use bellwether_snapshot::DestinationClusters;
 use bellwether_snapshot::capture::{Capture, PASSED};
 use bellwether_snapshot::edge::AllowedNetworks;
 use bellwether_snapshot::{ClusterId, LeaderTerms, OnLeaderChange, Retry, RetryMethods, Route, Target, Tcp};
@@ -33,7 +33,7 @@ pub(super) fn of_listener(
     let recorder = cx.registry.recorder();
     let tcp = || Tcp {
         target: bellwether_snapshot::TcpTarget::Cluster(ClusterId::CALLED),
-        allow: AllowedNetworks(None),
+        allow: AllowedNetworks::Any,
         idle_timeout: None,
         terms: LeaderTerms {
             operation: Operation::Write,
@@ -61,23 +61,8 @@ pub(super) fn of_listener(
         cluster_metrics: recorder.cluster(PASSED),
         endpoint_metrics,
         destinations: Default::default(),
+        states: cx.registry.destination_states(),
     }))
-}
-
-/// Original destinations take their overload protection and their `tenant` from `defaults.cluster`, and nothing else.
-pub(super) fn destination_clusters(cx: &CompileContext<'_>) -> Arc<DestinationClusters> {
-    let mut options = ClusterOptions::default();
-    options.overload = match cx.document.config.defaults.cluster.as_deref() {
-        Some(defaults) => super::cluster::overload(defaults, true),
-        None => Some(OverloadOptions::new(
-            bellwether_core::overload::DEFAULT_QUEUE,
-            None,
-        )),
-    };
-    let defaults = cx.document.config.defaults.cluster.as_deref();
-    options.tenant =
-        super::cluster::hash_keys(defaults.and_then(|defaults| defaults.later().tenant.as_ref()));
-    Arc::new(cx.registry.destination_clusters(options))
 }
 
 fn own_addresses(config: &Config) -> Box<[Address]> {
@@ -121,7 +106,9 @@ fn route(name: &str, cx: &mut CompileContext<'_>) -> Route {
     }
 }
 
+/// Original destinations take their overload protection and their `tenant` from `defaults.cluster`, and nothing else.
 fn cluster_settings(cx: &CompileContext<'_>) -> ClusterSettings {
+    let defaults = cx.document.config.defaults.cluster.as_deref();
     ClusterSettings {
         protocol: Protocol::Auto,
         keeps_version: true,
@@ -154,5 +141,25 @@ fn cluster_settings(cx: &CompileContext<'_>) -> ClusterSettings {
         zone: None,
         sticky: None,
         hash_on: Vec::new(),
+        written: WrittenKeys::NONE,
+        keepalive: None,
+        is_postgres: false,
+        check_steps: None,
+        name_servers: None,
+        delays_readiness: true,
+        has_auto_connect_timeout: false,
+        has_written_max_requests: false,
+        overload: match defaults {
+            Some(defaults) => super::cluster::overload(defaults, true),
+            None => Some(OverloadOptions::new(
+                bellwether_core::overload::DEFAULT_QUEUE,
+                None,
+            )),
+        },
+        tenant: super::cluster::hash_keys(defaults.and_then(|defaults| defaults.tenant.as_ref())),
+        waits_out_stalls: false,
+        has_explicit_max_age: false,
+        lists_one_server: false,
+        learns_writing_reads: false,
     }
 }

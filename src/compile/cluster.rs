@@ -14,9 +14,7 @@ use super::{
 };
 use bellwether_cluster::group::database::DATABASE_LABEL;
 use bellwether_cluster::heartbeat::{self, SignsOfLife};
-use bellwether_cluster::{
-    AdaptiveLimit, Cluster, ClusterOptions, ClusterSettings, OverloadOptions, Protocol,
-};
+use bellwether_cluster::{AdaptiveLimit, Cluster, ClusterSettings, OverloadOptions, Protocol};
 use bellwether_config::cluster as written;
 use bellwether_config::tls::ClusterTls;
 use bellwether_config::units::WordOr;
@@ -67,12 +65,11 @@ pub(super) fn one(
             settings: Arc::new(settings),
         });
     let leadership = leader::leadership(&label, cluster, probe.as_ref(), cx);
-    let options = options(name, cluster, cx);
     let blueprint = Blueprint {
         name: Arc::clone(&label),
         transport: transport(
             &settings,
-            options.keepalive,
+            settings.keepalive,
             tls.as_deref().map(ClientTls::settings),
         ),
         policy: cluster.load_balancing.policy.value,
@@ -102,14 +99,8 @@ pub(super) fn one(
         cx.registry.now()
     };
     let running = cx.running.and_then(|running| running.cluster_named(&label));
-    let made = blueprint.assemble_with(
-        cx.shared.cluster_options.share(options),
-        &members,
-        running,
-        cx.registry,
-        at,
-        cx.at_start,
-    );
+    let made = blueprint.assemble(&members, running, cx.registry, at, cx.at_start);
+    let name_servers = made.settings.name_servers.clone();
     CompiledCluster {
         cluster: made,
         probe,
@@ -117,50 +108,16 @@ pub(super) fn one(
             Sourced::Told(source) => Some(Box::new(DiscoveryTask {
                 cluster: label,
                 source,
+                name_servers,
             })),
             Sourced::Known(_) | Sourced::Nowhere => None,
         },
     }
 }
 
-fn options(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> ClusterOptions {
-    let mut options = ClusterOptions::default();
-    options.written = super::written::of_cluster(cluster);
-    options.keepalive = (cluster.connection_pool.http2_keepalive.value.as_ref())
-        .map(|keepalive| Keepalive::new(keepalive.interval.value, keepalive.timeout.value));
-    options.is_postgres = cx.behind_postgres.contains(name);
-    options.check_steps =
-        (cluster.health_check.value.as_ref()).and_then(|check| health_check::steps(check, cx));
-    options.name_servers = name_servers(cluster, cx);
-    options.has_auto_connect_timeout = matches!(cluster.connect_timeout.value, WordOr::Word(_));
-    options.has_written_max_requests = cluster.connection_pool.max_requests_per_connection.is_written();
-    options.skips_readiness = !cluster.delays_readiness.value;
-    let adaptive = cluster.adaptive_concurrency.value.as_ref();
-    let has_own_limit = cluster.limits.max_in_flight.value.is_some()
-        || cluster.limits.max_in_flight_per_endpoint.value.is_some()
-        || adaptive.is_some_and(|adaptive| adaptive.mode.value.enforces());
-    options.overload = overload(cluster, !has_own_limit);
-    options.tenant = hash_keys(cluster.later().tenant.as_ref());
-    if let Some(leader) = &cluster.leader.value {
-        options.waits_out_stalls = (leader.hold.value.as_ref())
-            .is_some_and(|hold| !hold.max_wait.is_written() && !hold.max_failover.is_written());
-        options.has_explicit_max_age = leader.max_age.is_some() || leader.elect.is_some();
-        options.lists_one_server = cluster.endpoints.as_ref().is_some_and(|endpoints| {
-            let mut servers = (endpoints.iter())
-                .map(|endpoint| &endpoint.database.as_ref().unwrap_or(&endpoint.address).value);
-            servers
-                .next()
-                .is_some_and(|first| servers.all(|other| other == first))
-        });
-        options.learns_writing_reads = super::leader::fronts_databases(cluster, leader)
-            && (leader.from_responses.as_ref()).is_none_or(|responses| responses.behind_status.is_none());
-    }
-    options
-}
-
 /// Settings of the overload protection, or none if it is off.
 pub(super) fn overload(cluster: &written::Cluster, is_on_by_default: bool) -> Option<OverloadOptions> {
-    let explicit = cluster.later().overload_protection.as_ref();
+    let explicit = cluster.overload_protection.as_ref();
     let (queue, timeout) = (&cluster.limits.max_queue, &cluster.limits.queue_timeout);
     let mut options = OverloadOptions::new(
         if queue.is_written() {
@@ -179,6 +136,11 @@ pub(super) fn overload(cluster: &written::Cluster, is_on_by_default: bool) -> Op
 fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>) -> ClusterSettings {
     let pool = &cluster.connection_pool;
     let mesh = mesh::of_cluster(cluster, cx);
+    let leader = cluster.leader.value.as_ref();
+    let adaptive = cluster.adaptive_concurrency.value.as_ref();
+    let has_own_limit = cluster.limits.max_in_flight.value.is_some()
+        || cluster.limits.max_in_flight_per_endpoint.value.is_some()
+        || adaptive.is_some_and(|adaptive| adaptive.mode.value.enforces());
     ClusterSettings {
         keeps_version: mesh.is_some(),
         mesh: mesh.or_else(|| super::identity::sidecars(cluster, cx)),
@@ -217,7 +179,7 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
         max_in_flight_per_endpoint: cluster.limits.max_in_flight_per_endpoint.value,
         max_queue: cluster.limits.max_queue.value,
         queue_timeout: cluster.limits.queue_timeout.value,
-        adaptive: cluster.adaptive_concurrency.value.as_ref().map(adaptive_limit),
+        adaptive: adaptive.map(adaptive_limit),
         slow_start: cluster.slow_start.value,
         heartbeat: heartbeat(cluster).map(|settings| heartbeat::HeartbeatSettings {
             probes_by_request: cluster.leader.value.is_none() && !carries_tcp(name, cx),
@@ -245,7 +207,36 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
             .flatten(),
         sticky: super::edge::sticky(name, cluster),
         hash_on: hash_keys(cluster.load_balancing.hash_on.as_ref()),
+        written: super::written::of_cluster(cluster),
+        keepalive: (pool.http2_keepalive.value.as_ref())
+            .map(|keepalive| Keepalive::new(keepalive.interval.value, keepalive.timeout.value)),
+        is_postgres: cx.behind_postgres.contains(name),
+        check_steps: (cluster.health_check.value.as_ref()).and_then(|check| health_check::steps(check, cx)),
+        name_servers: name_servers(cluster, cx),
+        delays_readiness: cluster.delays_readiness.value,
+        has_auto_connect_timeout: matches!(cluster.connect_timeout.value, WordOr::Word(_)),
+        has_written_max_requests: pool.max_requests_per_connection.is_written(),
+        overload: overload(cluster, !has_own_limit),
+        tenant: hash_keys(cluster.tenant.as_ref()),
+        waits_out_stalls: (leader.and_then(|leader| leader.hold.value.as_ref()))
+            .is_some_and(|hold| !hold.max_wait.is_written() && !hold.max_failover.is_written()),
+        has_explicit_max_age: leader.is_some_and(|leader| leader.max_age.is_some() || leader.elect.is_some()),
+        lists_one_server: leader.is_some() && lists_one_server(cluster),
+        learns_writing_reads: leader.is_some_and(|leader| {
+            super::leader::fronts_databases(cluster, leader)
+                && (leader.from_responses.as_ref()).is_none_or(|responses| responses.behind_status.is_none())
+        }),
     }
+}
+
+fn lists_one_server(cluster: &written::Cluster) -> bool {
+    cluster.endpoints.as_ref().is_some_and(|endpoints| {
+        let mut servers =
+            (endpoints.iter()).map(|endpoint| &endpoint.database.as_ref().unwrap_or(&endpoint.address).value);
+        servers
+            .next()
+            .is_some_and(|first| servers.all(|other| other == first))
+    })
 }
 
 fn adaptive_limit(written: &written::AdaptiveConcurrency) -> AdaptiveLimit {

@@ -3,21 +3,32 @@
 use std::sync::Arc;
 
 use super::sharing::once;
-use super::{CompileContext, allow};
+use super::{CompileContext, allow, files};
+use bellwether_config::check::empty_condition;
 use bellwether_config::cluster::Cluster;
 use bellwether_config::edge::{Compression, Cors, StatusOr};
-use bellwether_config::policy::{Fallback, Policy};
+use bellwether_config::policy::{Fallback, PageClients, Policy};
+use bellwether_config::route as written;
 use bellwether_config::units::is_token;
 use bellwether_config::{Advice, Many, Sp, advice};
 use bellwether_message::compression::{CompressionRules, DEFAULT_TYPES, is_message_stream};
 use bellwether_message::cors::{CorsRules, origin_pattern};
 use bellwether_message::grpc_web::REQUEST_HEADERS;
+use bellwether_message::request_field::RequestField;
 use bellwether_message::sticky::StickyCookie;
-use bellwether_snapshot::Action;
 use bellwether_snapshot::edge::{EdgeRules, ErrorPage};
+use bellwether_snapshot::shares::Share;
+use bellwether_snapshot::unchanged::Unchanged as _;
+use bellwether_snapshot::{Action, FallbackTo, Route, Target};
 
-/// Edge settings of a route; none if it has none.
-pub(super) fn rules(policy: &Policy, action: &Action, cx: &mut CompileContext<'_>) -> Option<Box<EdgeRules>> {
+/// Edge settings of a route whose other fields are compiled; none if it has none.
+pub(super) fn rules(
+    route: &Route,
+    written: &written::Route,
+    policy: &Policy,
+    cx: &mut CompileContext<'_>,
+) -> Option<Box<EdgeRules>> {
+    let action = &route.action;
     let (entries, fallback) = (&policy.allow.0, policy.fallback.value.as_deref());
     let last = fallback.and_then(|fallback| cx.clusters.get(fallback.cluster.as_ref()?.as_str()));
     let mut reached = action
@@ -26,10 +37,34 @@ pub(super) fn rules(policy: &Policy, action: &Action, cx: &mut CompileContext<'_
         .chain(last)
         .filter_map(|id| cx.written_cluster(*id));
     let grpc_web = policy.grpc_web.value;
+    let is_sticky = reached.any(|(_, cluster)| cluster.sticky.is_some());
+    let files = (written.files.as_ref()).map(|folder| Arc::new(files::rules(folder, action, cx)));
+    // Transactions and copies read their requests to the end themselves.
+    let (buffers_requests, buffers_responses) = match (&policy.buffer.value, action) {
+        (Some(buffer), Action::Forward(target)) => (
+            buffer.requests.value && !matches!(target, Target::Replicated(_)),
+            buffer.responses.value,
+        ),
+        _ => (false, false),
+    };
+    let mut used_fields = Vec::new();
+    let of_files = files.iter().flat_map(|files| files.headers.request_fields());
+    for field in fields(route).into_iter().chain(of_files) {
+        if !used_fields.contains(field) {
+            used_fields.push(field.clone());
+        }
+    }
     let rules = EdgeRules {
-        is_sticky: reached.any(|(_, cluster)| cluster.sticky.is_some()),
+        is_sticky,
         is_to_login_service: false,
-        allow: (!entries.is_empty()).then(|| allow::rules(&policy.allow, cx)),
+        allow: (!entries.is_empty()).then(|| {
+            let rules = allow::rules(&policy.allow, cx);
+            // A route with an empty condition admits nobody.
+            match empty_condition(&written.matches, &cx.out.sources) {
+                Some(_) => Arc::from([]),
+                None => rules,
+            }
+        }),
         max_body: policy
             .max_body_size
             .as_ref()
@@ -46,20 +81,48 @@ pub(super) fn rules(policy: &Policy, action: &Action, cx: &mut CompileContext<'_
             .as_ref()
             .map(|written| compression(written, cx)),
         error_page: fallback.and_then(error_page),
+        files,
+        request_buffer: buffers_requests.then(|| files::buffer_space(cx)),
+        response_buffer: buffers_responses.then(|| files::buffer_space(cx)),
+        fields: used_fields,
+        has_https_redirects: (written.rewrite.as_ref()).is_some_and(|rewrite| rewrite.https_redirects.value),
+        cache: super::cache::rules(route, written, policy, cx).map(Box::new),
     };
-    match rules {
-        EdgeRules {
-            is_sticky: false,
-            is_to_login_service: false,
-            allow: None,
-            max_body: None,
-            cors: None,
-            compression: None,
-            grpc_web: false,
-            error_page: None,
-        } => None,
-        rules => Some(Box::new(rules)),
+    // A request keeps its share with the state of its edge steps.
+    let has_shares = matches!(action, Action::Forward(Target::Shares(_)));
+    (has_shares || !rules.is_unchanged(&EdgeRules::default())).then(|| Box::new(rules))
+}
+
+/// Fields of all templates in a route.
+fn fields(route: &Route) -> Vec<&RequestField> {
+    let mut all: Vec<_> = route.request_headers.request_fields().collect();
+    all.extend(route.response_headers.request_fields());
+    all.extend(route.rewrite.iter().flat_map(|rewrite| rewrite.request_fields()));
+    if let Some(FallbackTo::Direct(page)) = route.fallback.as_ref().map(|fallback| &fallback.to) {
+        all.extend(page.request_fields());
     }
+    match &route.action {
+        Action::Redirect(redirect) => all.extend(redirect.request_fields()),
+        Action::Direct(direct) => all.extend(direct.request_fields()),
+        Action::Forward(Target::Shares(shares)) => {
+            for share in &shares.entries {
+                if let Share::Cluster {
+                    request_headers,
+                    response_headers,
+                    ..
+                } = share
+                {
+                    all.extend(
+                        request_headers
+                            .request_fields()
+                            .chain(response_headers.request_fields()),
+                    );
+                }
+            }
+        }
+        Action::Forward(_) | Action::AcmeChallenge(_) | Action::Transaction(_) => {}
+    }
+    all
 }
 
 fn cors(written: &Cors, grpc_web: bool, cx: &mut CompileContext<'_>) -> CorsRules {
@@ -202,7 +265,7 @@ fn media_types(listed: &Sp<Many<String>>, cx: &mut CompileContext<'_>) -> Arc<[S
 }
 
 fn error_page(written: &Fallback) -> Option<ErrorPage> {
-    let page = written.direct_response.as_ref()?;
+    written.direct_response.as_ref()?;
     let statuses: Box<[_]> = written
         .when
         .iter()
@@ -213,8 +276,7 @@ fn error_page(written: &Fallback) -> Option<ErrorPage> {
         .collect();
     (!statuses.is_empty()).then(|| ErrorPage {
         statuses,
-        keeps_status: !page.status.is_written(),
-        is_html: super::route::type_of_file(page).is_some_and(|kind| kind.starts_with("text/html")),
+        is_for_all: written.clients.value == PageClients::All,
     })
 }
 

@@ -53,13 +53,11 @@ pub(super) fn all(cx: &CompileContext<'_>) -> Vec<EmptyPath> {
 
 impl Plan {
     /// The names of the routes whose `allow` protects nothing, each with the key of its empty path condition.
-    #[doc(hidden)]
     pub fn empty_paths(&self) -> impl Iterator<Item = (&str, &'static str)> {
         self.empty_paths.iter().map(|empty| (&*empty.route, empty.key))
     }
 
     /// Reports the empty path conditions of this plan that the `running` one does not already have.
-    #[doc(hidden)]
     pub fn check_emptied_paths(&self, running: &Self, out: &mut Diagnostics) {
         let mut known: Vec<&EmptyPath> = running.empty_paths.iter().collect();
         for empty in &self.empty_paths {

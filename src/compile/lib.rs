@@ -23,6 +23,7 @@ pub mod diff;
 mod edge;
 mod empty_paths;
 mod expectations;
+mod files;
 mod fleet;
 mod health_check;
 mod identity;
@@ -34,7 +35,6 @@ mod meaning;
 mod mesh;
 mod mesh_routes;
 mod operation;
-mod options;
 #[cfg(test)]
 mod partial_tests;
 mod plan;
@@ -71,9 +71,7 @@ use std::num::NonZero;
 use std::path::Path;
 use std::sync::Arc;
 
-#[doc(hidden)]
 pub use access_files::PlannedAccessFile;
-pub use bellwether_snapshot::Certificates;
 pub use mesh::{MeshPlan, follow_services};
 pub use plan::{
     AdminSettings, DiscoveryTask, LogSettings, MetricsSettings, Plan, ProbePlan, RuntimeSettings,
@@ -93,7 +91,7 @@ use bellwether_net::tls::{ClientTls, WorkloadIdentity};
 use bellwether_raft::RaftClient;
 use bellwether_remote::fleet::FleetStore;
 use bellwether_snapshot::access_files::AccessKind;
-use bellwether_snapshot::{ClusterId, OverloadSettings, Snapshot, StateStore};
+use bellwether_snapshot::{Certificates, ClusterId, OverloadSettings, Snapshot, StateStore};
 use bellwether_telemetry::{Bounds, Recorder, RecorderSettings};
 
 /// A compiled configuration, ready to be published.
@@ -280,38 +278,6 @@ pub fn compile_changes(
     (compiled.plan.pattern_bytes <= sharing::MAX_PATTERN_BYTES).then_some(compiled)
 }
 
-/// Compiles the configuration in force again, given its document with new content for an access file. Response bodies and descriptor
-/// sets stay as they were, and the `tests:` are not run. This is for programs that publish snapshots themselves: a running proxy
-/// follows its access files without compiling anything.
-pub fn compile_access_change(
-    document: &Document,
-    registry: &StateStore,
-    (running, plan): (&Snapshot, &Plan),
-    diagnostics: &mut Diagnostics,
-) -> Option<Compiled> {
-    let generation = running.generation + 1;
-    let workload = Workload::of(document);
-    let mut cx = CompileContext::new(
-        document,
-        registry,
-        Some(running),
-        generation,
-        workload,
-        diagnostics,
-    );
-    cx.shared.bodies.clone_from(&plan.inputs.bodies);
-    cx.shared.descriptor_sets.clone_from(&plan.inputs.descriptor_sets);
-    let mut compiled = build(cx, generation)?;
-    for planned in compiled.plan.access_files.values() {
-        if let Some(problem) = planned.file.problem(planned.uses) {
-            document.recording.note_problem(planned.file.path(), problem);
-        }
-    }
-    compiled.plan.contents = plan.contents;
-    compiled.plan.baseline = kept::baseline(document, &compiled, diagnostics);
-    Some(compiled)
-}
-
 fn for_serving(
     document: &Document,
     registry: &StateStore,
@@ -352,7 +318,6 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
     let empty_paths = empty_paths::all(&cx);
     let access_files = cx.access_files.planned();
     let all_clusters: Box<[_]> = clusters.iter().map(|made| Arc::clone(&made.cluster)).collect();
-    let options = plan::OptionsByName::of(&all_clusters);
     let compiled = Compiled {
         snapshot: Snapshot {
             generation,
@@ -372,6 +337,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             ),
             services: Arc::default(),
             called: None,
+            access_files: cx.access_files.all(),
             overload: overload(document),
             fleet: cx.fleet,
             raft: cx.raft,
@@ -401,7 +367,6 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             baseline: None,
             empty_paths,
             pattern_bytes: cx.shared.pattern_bytes,
-            options,
             flow_control: document.effective.runtime.flow_control.value.clone(),
             has_self_health: document.effective.runtime.self_health.value,
             profile: document.config.profile.value,
@@ -417,11 +382,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
                 .chain(cx.shared.bodies.keys().cloned())
                 .collect(),
             access_files,
-            inputs: plan::PlanInputs {
-                recording: Arc::clone(&document.recording),
-                bodies: cx.shared.bodies,
-                descriptor_sets: cx.shared.descriptor_sets,
-            },
+            recording: Arc::clone(&document.recording),
             contents: cx.contents.finish(),
         },
     };

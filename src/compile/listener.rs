@@ -1,6 +1,6 @@
 //! Listeners: protocols, limits for clients, and routes.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bellwether_core::limit::ClientLimit;
 use bellwether_core::turn::BodyRate;
@@ -18,7 +18,7 @@ use bellwether_route::RouteTable;
 use bellwether_snapshot::file_aliases::ServedFolders;
 use bellwether_snapshot::passed::{PassedDemand, PassedRule};
 use bellwether_snapshot::resolve::refuses;
-use bellwether_snapshot::{Action, Http3, Listener, ListenerOptions, RestrictedSpellings, Target};
+use bellwether_snapshot::{Action, Http3, Listener, RestrictedSpellings};
 use bellwether_wire::http1::{self, head};
 use bellwether_wire::http2;
 
@@ -93,8 +93,12 @@ fn one(
     let trusted = (cx.access_files).trusted_proxies(listener.trusted_proxies.as_deref());
     let is_sidecar = cx.document.config.profile.value == Profile::Sidecar;
     let trusts_nobody = (listener.trusted_proxies.as_ref()).is_some_and(|networks| networks.is_empty());
-    let options = options(listener, &table, &attached, cx);
-    let compiled = Listener {
+    let is_capturing = listener.original_destination.value.is_some();
+    let captures_inbound = is_capturing && is_inbound;
+    let captures_outbound = is_capturing && !is_inbound;
+    let conditions =
+        || (attached.iter().enumerate()).filter_map(|(at, made)| Some((&made.route, table.settings(at)?)));
+    let mut compiled = Listener {
         name: name.value.as_str().into(),
         address: address(&listener.address.value),
         direction: listener.direction.value,
@@ -142,55 +146,42 @@ fn one(
             let edge = made.route.edge.as_ref();
             edge.is_some_and(|edge| edge.compression.is_some())
         }),
-        passed: match is_inbound && listener.original_destination.value.is_some() {
+        passed: match captures_inbound {
             true => passed_rules(&attached),
             false => Box::default(),
         },
         names_peer: is_inbound && (is_sidecar || cx.mesh.is_some()),
-        loose_guards: (0..attached.len())
-            .filter(|at| only_restricts(&attached[*at].route))
-            .collect(),
+        postgres: (listener.postgres.as_ref().filter(|_| !is_capturing))
+            .map(|written| Arc::new(postgres::sessions(written, cx))),
+        captured_postgres: captures_outbound
+            .then(|| postgres::captured(cx))
+            .flatten()
+            .map(Arc::new),
+        caller_rules: captures_inbound
+            .then(|| super::mesh::caller_rules(cx))
+            .flatten()
+            .map(Arc::new),
+        egress: captures_outbound
+            .then(|| super::mesh::egress(cx))
+            .flatten()
+            .map(Arc::new),
+        rules_below: None,
+        destinations: None,
+        restricted_spellings: RestrictedSpellings::new(
+            conditions().map(|(route, matches)| (&**route, matches)),
+        )
+        .map(Arc::new),
+        served_folders: ServedFolders::new(conditions(), |root| root.canonicalize().ok()).map(Arc::new),
+        accept_from: (listener.accept_from.as_deref())
+            .map(|networks| Arc::new(super::allow::networks(Some(networks), cx))),
+        follows_addresses: cx.access_files.has_addresses(),
+        without_routes: OnceLock::new(),
         table,
         routes: indices,
         metrics: cx.registry.recorder().listener(&name.value),
     };
-    Some(compiled.with_options(options))
-}
-
-fn options(
-    listener: &written::Listener,
-    table: &RouteTable,
-    routes: &[&CompiledRoute],
-    cx: &mut CompileContext<'_>,
-) -> ListenerOptions {
-    let mut options = ListenerOptions::default();
-    let accepted = listener.later().accept_from.as_deref();
-    options.accept_from = accepted.map(|networks| Arc::new(super::allow::networks(Some(networks), cx)));
-    options.access_files = cx.access_files.all();
-    match (&listener.original_destination.value, listener.direction.value) {
-        (None, _) => {
-            options.postgres =
-                (listener.postgres.as_ref()).map(|written| Arc::new(postgres::sessions(written, cx)));
-        }
-        (Some(_), written::Direction::Inbound) => {
-            options.caller_rules = super::mesh::caller_rules(cx).map(Arc::new);
-        }
-        (Some(_), written::Direction::Outbound) => {
-            options.captured_postgres = postgres::captured(cx).map(Arc::new);
-            options.egress = super::mesh::egress(cx).map(Arc::new);
-        }
-    }
-    if listener.original_destination.value.is_some() {
-        options.destination_clusters = Some(capture::destination_clusters(cx));
-    }
-    let conditions =
-        (routes.iter().enumerate()).filter_map(|(at, made)| Some((&*made.route, table.settings(at)?)));
-    options.restricted_spellings = RestrictedSpellings::new(conditions).map(Arc::new);
-    let conditions =
-        (routes.iter().enumerate()).filter_map(|(at, made)| Some((&made.route, table.settings(at)?)));
-    options.served_folders = ServedFolders::new(conditions, |root| root.canonicalize().ok()).map(Arc::new);
-    super::mesh_routes::add(&mut options, table, listener, routes, cx);
-    options
+    super::mesh_routes::add(&mut compiled, listener, &attached, cx);
+    Some(compiled)
 }
 
 /// Conditions of the listener's routes, and the index of each route in the snapshot. A TCP listener has none.
@@ -258,12 +249,6 @@ fn passed_rules(routes: &[&CompiledRoute]) -> Box<[PassedRule]> {
         }
     });
     rules.collect()
-}
-
-/// True if the route has `allow` and no action.
-fn only_restricts(route: &bellwether_snapshot::Route) -> bool {
-    matches!(route.action, Action::Forward(Target::Called))
-        && route.edge.as_ref().is_some_and(|edge| edge.allow.is_some())
 }
 
 /// The routes that could be compiled, each with its index in the snapshot.

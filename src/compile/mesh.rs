@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use super::plan::OptionsByName;
 use super::{CompileContext, Plan, Workload, breaker, capture, cluster, fleet, kubernetes, route, session};
 use bellwether_cluster::MeshSettings;
 use bellwether_config::Document;
@@ -13,7 +12,7 @@ use bellwether_config::table::List;
 use bellwether_core::egress::{Policies, Policy, Rule};
 use bellwether_discovery::kubernetes::CalledPort;
 use bellwether_net::tls::MeshTls;
-use bellwether_route::live_addresses::AddressUse;
+use bellwether_route::addresses::AddressUse;
 use bellwether_snapshot::caller_rules::CallerRules;
 use bellwether_snapshot::mesh::{Egress, Mesh, ServiceRoutes};
 use bellwether_snapshot::{ClusterId, Snapshot, StateStore};
@@ -91,7 +90,7 @@ pub(super) fn caller_rules(cx: &mut CompileContext<'_>) -> Option<CallerRules> {
 
 /// None if there is no policy.
 pub(super) fn egress(cx: &CompileContext<'_>) -> Option<Egress> {
-    let written = &cx.document.config.mesh.value.as_ref()?.later().egress;
+    let written = &cx.document.config.mesh.value.as_ref()?.egress;
     let rule = |rule: &EgressRule| Rule {
         hosts: rule.hosts.iter().filter_map(|host| host.parse().ok()).collect(),
         ports: (rule.ports.iter().flat_map(|ports| ports.iter()))
@@ -243,7 +242,6 @@ pub(super) fn follow(
     );
     let clusters = clusters.into_iter().map(|made| made.cluster);
     snapshot.clusters = written.iter().cloned().chain(clusters).collect();
-    plan.options = OptionsByName::of(&snapshot.clusters);
     let names = snapshot.clusters.iter().map(|cluster| Arc::clone(&cluster.name));
     snapshot.cluster_ids = bellwether_snapshot::ids_by_name(names);
     let kept = snapshot.routes.len() - snapshot.services.by_name.len();

@@ -7,15 +7,12 @@ use super::{CompileContext, Workload};
 use bellwether_config::check::RuleOrder;
 use bellwether_config::listener::{Direction, Listener};
 use bellwether_config::route::Route;
-use bellwether_route::RouteTable;
-use bellwether_snapshot::ListenerOptions;
 use bellwether_snapshot::destination::DestinationRoutes;
 use bellwether_snapshot::rules::RulesBelow;
 
-/// Completes the options of a listener with these routes.
+/// Completes a listener with these routes.
 pub(super) fn add(
-    options: &mut ListenerOptions,
-    table: &RouteTable,
+    compiled: &mut bellwether_snapshot::Listener,
     listener: &Listener,
     routes: &[&CompiledRoute],
     cx: &mut CompileContext<'_>,
@@ -31,7 +28,7 @@ pub(super) fn add(
     });
     let written: Vec<Option<&Route>> = written.collect();
     if listener.direction.value == Direction::Inbound {
-        return add_rules(options, table, &written, &RuleOrder::new(config, cx.out));
+        return add_rules(compiled, &written, &RuleOrder::new(config, cx.out));
     }
     let namespace = own_namespace(cx);
     let services = written.iter().map(|route| {
@@ -42,7 +39,7 @@ pub(super) fn add(
             .map(|name| name.value.clone())
             .collect()
     });
-    options.destinations =
+    compiled.destinations =
         (!routes.is_empty()).then(|| Arc::new(DestinationRoutes::outbound(services.collect(), namespace)));
 }
 
@@ -57,8 +54,7 @@ pub(super) fn own_namespace(cx: &CompileContext<'_>) -> Option<String> {
 }
 
 fn add_rules(
-    options: &mut ListenerOptions,
-    table: &RouteTable,
+    compiled: &mut bellwether_snapshot::Listener,
     written: &[Option<&Route>],
     order: &RuleOrder<'_>,
 ) {
@@ -74,8 +70,8 @@ fn add_rules(
     });
     let connections = rules
         .iter()
-        .filter_map(|(index, _)| table.settings(*index)?.connection.as_ref());
+        .filter_map(|(index, _)| compiled.table.settings(*index)?.connection.as_ref());
     let ports: Vec<u16> = connections.flat_map(|wanted| &wanted.ports).copied().collect();
-    options.rules_below = RulesBelow::new(below.collect()).map(Arc::new);
-    options.destinations = (!ports.is_empty()).then(|| Arc::new(DestinationRoutes::inbound(ports)));
+    compiled.rules_below = RulesBelow::new(below.collect()).map(Arc::new);
+    compiled.destinations = (!ports.is_empty()).then(|| Arc::new(DestinationRoutes::inbound(ports)));
 }

@@ -3,28 +3,24 @@
 //! Tasks have keys that can be compared, so that the supervisor starts and stops only the difference. No request reads
 //! anything here.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-
 use crate::PlannedAccessFile;
 use crate::diff::Outline;
-use bellwether_cluster::{Cluster, ClusterOptions, probe};
+use bellwether_cluster::probe;
 use bellwether_config as config;
 use bellwether_config::read::ConfigRecording;
 use bellwether_core::flow::WindowBudget;
-use bellwether_core::written::WrittenKeys;
 use bellwether_discovery::DiscoverySource;
 use bellwether_net::Address;
 use bellwether_net::tls::{ServerTls, WorkloadIdentity};
 use bellwether_snapshot::Certificates;
 use bellwether_snapshot::access_files::AccessKey;
 use bellwether_telemetry::{AccessOutput, LogFormat, LogLevel};
-use bellwether_wire::http2::client::Keepalive;
 
 /// Settings for the supervisor.
 #[derive(Debug, Clone)]
@@ -65,98 +61,24 @@ pub struct Plan {
     pub(crate) pattern_bytes: usize,
     /// Reads only what has changed; none if the next reload must read everything.
     pub baseline: Option<config::partial::Baseline>,
-    pub(crate) options: OptionsByName,
     pub(crate) has_self_health: bool,
     pub(crate) empty_paths: Vec<super::empty_paths::EmptyPath>,
     pub(crate) flow_control: config::process::FlowControl,
-    pub(crate) inputs: PlanInputs,
-    pub(crate) access_files: BTreeMap<AccessKey, PlannedAccessFile>,
-}
-
-/// What a plan was compiled from, whatever has happened to the files since.
-#[derive(Clone)]
-pub(crate) struct PlanInputs {
     pub(crate) recording: Arc<ConfigRecording>,
-    pub(crate) bodies: HashMap<PathBuf, Bytes>,
-    pub(crate) descriptor_sets: HashMap<PathBuf, Bytes>,
-}
-
-/// Shows no contents, because files can hold secrets.
-impl std::fmt::Debug for PlanInputs {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("PlanInputs").finish_non_exhaustive()
-    }
-}
-
-/// The options of a finished snapshot's clusters, for those who have only the plan.
-#[derive(Debug, Clone)]
-pub(crate) struct OptionsByName(BTreeMap<Arc<str>, Arc<ClusterOptions>>);
-
-impl OptionsByName {
-    pub(crate) fn of(clusters: &[Arc<Cluster>]) -> Self {
-        let named = |cluster: &Arc<Cluster>| (Arc::clone(&cluster.name), cluster.shared_options());
-        Self(clusters.iter().map(named).collect())
-    }
-
-    fn get(&self, cluster: &str) -> Option<&ClusterOptions> {
-        self.0.get(cluster).map(Arc::as_ref)
-    }
+    pub(crate) access_files: BTreeMap<AccessKey, PlannedAccessFile>,
 }
 
 impl Plan {
     /// The files from which the configuration was read, as they were then.
     #[must_use]
     pub fn recording(&self) -> &ConfigRecording {
-        &self.inputs.recording
+        &self.recording
     }
 
     /// The access files that are to be followed.
-    #[doc(hidden)]
     #[must_use]
     pub const fn access_files(&self) -> &BTreeMap<AccessKey, PlannedAccessFile> {
         &self.access_files
-    }
-
-    /// Keys that are written for a cluster.
-    #[must_use]
-    pub fn written(&self, cluster: &str) -> WrittenKeys {
-        self.options
-            .get(cluster)
-            .map_or(WrittenKeys::NONE, |options| options.written)
-    }
-
-    /// Value of a cluster's `connection_pool.http2_keepalive`.
-    #[must_use]
-    pub fn keepalive(&self, cluster: &str) -> Option<Keepalive> {
-        self.options.get(cluster)?.keepalive
-    }
-
-    /// Value of a cluster's `delays_readiness`.
-    #[must_use]
-    pub fn delays_readiness(&self, cluster: &str) -> bool {
-        self.options
-            .get(cluster)
-            .is_none_or(|options| !options.skips_readiness)
-    }
-
-    /// Value of a cluster's `health_check.steps`.
-    #[must_use]
-    pub fn check_steps(&self, cluster: &str) -> Option<Arc<[probe::Step]>> {
-        self.options.get(cluster)?.check_steps.clone()
-    }
-
-    /// Value of a cluster's `resolvers`.
-    #[must_use]
-    pub fn name_servers(&self, cluster: &str) -> Option<Vec<SocketAddr>> {
-        self.options.get(cluster)?.name_servers.clone()
-    }
-
-    /// True if a listener for PostgreSQL uses the cluster.
-    #[must_use]
-    pub fn is_postgres(&self, cluster: &str) -> bool {
-        self.options
-            .get(cluster)
-            .is_some_and(|options| options.is_postgres)
     }
 
     /// Applies `runtime.flow_control`.
@@ -178,6 +100,8 @@ pub struct DiscoveryTask {
     pub cluster: Arc<str>,
     /// Source of the members.
     pub source: DiscoverySource,
+    /// Value of the cluster's `resolvers`; none for those of the system.
+    pub name_servers: Option<Vec<SocketAddr>>,
 }
 
 /// Health checks of one cluster.

@@ -15,7 +15,7 @@ use super::{CompileContext, cluster};
 use bellwether_config::cluster::Prefer;
 use bellwether_config::edge::StatusOr;
 use bellwether_config::policy as written;
-use bellwether_config::policy::FallbackWord;
+use bellwether_config::policy::FallbackWhen;
 use bellwether_config::route::HeaderEdits as WrittenEdits;
 use bellwether_config::units::{
     MaxStaleness, MethodSet, RetryCause as When, RetryCondition, Scalar as _, WordOr,
@@ -203,37 +203,37 @@ pub(super) fn failure_when(policy: &written::Policy) -> FailureWhen {
 }
 
 /// Words of `fallback.when`, without its statuses.
-pub(super) fn fallback_words(fallback: &written::Fallback) -> impl Iterator<Item = FallbackWord> {
+pub(super) fn fallback_words(fallback: &written::Fallback) -> impl Iterator<Item = FallbackWhen> {
     fallback.when.iter().filter_map(|when| match when.value {
-        StatusOr::Word(word) => Some(FallbackWord::of(word, when.key)),
+        StatusOr::Word(word) => Some(word),
         StatusOr::Status(_) => None,
     })
 }
 
 /// Cause for which a word of `fallback.when` stands; none for those that name [reasons](fallback_reasons).
-pub(super) const fn cause(word: FallbackWord) -> Option<FallbackCause> {
+pub(super) const fn cause(word: FallbackWhen) -> Option<FallbackCause> {
     Some(match word {
-        FallbackWord::BreakerOpen => FallbackCause::BreakerOpen,
-        FallbackWord::NoEndpoint => FallbackCause::NoEndpoint,
-        FallbackWord::NoLeader => FallbackCause::NoLeader,
-        FallbackWord::Overflow => FallbackCause::Overflow,
-        FallbackWord::UpstreamTimeout => FallbackCause::UpstreamTimeout,
-        FallbackWord::RetryExhausted => FallbackCause::RetryExhausted,
-        _ => return None,
+        FallbackWhen::BreakerOpen => FallbackCause::BreakerOpen,
+        FallbackWhen::NoEndpoint => FallbackCause::NoEndpoint,
+        FallbackWhen::NoLeader => FallbackCause::NoLeader,
+        FallbackWhen::Overflow => FallbackCause::Overflow,
+        FallbackWhen::UpstreamTimeout => FallbackCause::UpstreamTimeout,
+        FallbackWhen::RetryExhausted => FallbackCause::RetryExhausted,
+        FallbackWhen::ConnectFailed | FallbackWhen::ProxyError => return None,
     })
 }
 
 /// Errors of the proxy that `fallback.when` names. Unlike the cause `retry_exhausted`, they replace no response of the service.
 pub(super) fn fallback_reasons(fallback: &written::Fallback) -> Vec<Reason> {
     let names = |word, reason| match word {
-        FallbackWord::ConnectFailed => {
+        FallbackWhen::ConnectFailed => {
             matches!(
                 reason,
                 Reason::ConnectFailed | Reason::ConnectTimeout | Reason::TlsFailed
             )
         }
         // Another cluster must not get a request that a rule of the route has ended.
-        FallbackWord::ProxyError => {
+        FallbackWhen::ProxyError => {
             FallbackCause::of(reason).is_some() || (fallback.cluster.is_none() && is_failure(reason))
         }
         _ => false,

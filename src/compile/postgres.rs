@@ -8,7 +8,7 @@ use bellwether_config::Sp;
 use bellwether_config::edge::AllowList;
 use bellwether_config::policy::OnLost;
 use bellwether_config::postgres::{ListenerPostgres, PostgresPool};
-use bellwether_config::units::Cidr;
+use bellwether_config::units::AddressItem;
 use bellwether_snapshot::edge::AllowedNetworks;
 use bellwether_snapshot::postgres::{CapturedPostgres, PoolControls, PoolSettings, PoolSizes, Postgres};
 use bellwether_snapshot::{LeaderTerms, OnLeaderChange, Tcp, TcpTarget};
@@ -21,7 +21,7 @@ pub(super) fn connections(
 ) -> Option<Tcp> {
     let metrics = cx.registry.recorder().tcp(name);
     metrics.show_postgres();
-    if written.later().pool.value.is_some() {
+    if written.pool.value.is_some() {
         metrics.show_postgres_pool();
     }
     let consistency = &written.consistency;
@@ -55,18 +55,18 @@ pub(super) fn sessions(written: &ListenerPostgres, cx: &mut CompileContext<'_>) 
         .collect();
     settings.is_strict = written.consistency.on_lost.value == OnLost::Reject;
     settings.breaker = breaker::of_postgres(written, cx);
-    let roles = written.later().allow_roles.iter().flat_map(|roles| roles.iter());
+    let roles = written.allow_roles.iter().flat_map(|roles| roles.iter());
     settings.roles = roles
         .map(|(role, allowed)| (role.value.clone(), networks(allowed, cx)))
         .collect();
-    settings.trust = (written.later().trust.as_ref()).map(|trusted| allow::networks(Some(trusted), cx));
-    settings.pool = written.later().pool.value.as_ref().map(|written| {
+    settings.trust = (written.trust.as_ref()).map(|trusted| allow::networks(Some(trusted), cx));
+    settings.pool = written.pool.value.as_ref().map(|written| {
         let mut pool = PoolSettings::default();
         (pool.size, pool.wait) = (written.size.value as usize, written.wait.value);
         pool
     });
-    settings.pool_controls = (written.later().pool.value.as_ref().map(pool_controls)).unwrap_or_default();
-    settings.pinning_extensions = names(&written.later().pinning_extensions).collect();
+    settings.pool_controls = (written.pool.value.as_ref().map(pool_controls)).unwrap_or_default();
+    settings.pinning_extensions = names(&written.pinning_extensions).collect();
     settings
 }
 
@@ -94,7 +94,7 @@ fn names(written: &[Sp<String>]) -> impl Iterator<Item = String> {
     written.iter().map(|name| name.value.clone())
 }
 
-fn networks(allowed: &AllowList<Cidr>, cx: &mut CompileContext<'_>) -> AllowedNetworks {
+fn networks(allowed: &AllowList<AddressItem>, cx: &mut CompileContext<'_>) -> AllowedNetworks {
     allow::networks(Some(&allowed.0).filter(|networks| !networks.is_empty()), cx)
 }
 

@@ -4,14 +4,14 @@ use std::sync::Arc;
 
 use super::{CompileContext, kubernetes, tls};
 use bellwether_cluster::group::registry::names::By;
-use bellwether_cluster::group::registry::{Password, Registry, dns, etcd, redis};
+use bellwether_cluster::group::registry::{Registry, dns, etcd, redis};
 use bellwether_config::Sp;
 use bellwether_config::diagnostic::Diagnostic;
 use bellwether_config::leader::{KeyMatch, Leader, LeaderDns, LeaderEtcdKey, LeaderRedisLease};
 use bellwether_net::tls::Alpn;
 use bellwether_raft::ClusterLease;
 use bellwether_remote::redis::{RedisAccess, Tls};
-use bellwether_remote::{Server, Url};
+use bellwether_remote::{Password, Server, Url};
 
 /// All registries in the configuration, without invalid ones.
 pub(super) fn all(name: &Arc<str>, leader: &Leader, cx: &mut CompileContext<'_>) -> Vec<Registry> {

@@ -25,7 +25,7 @@ use bellwether_message::redirect::{Redirect, RedirectError, RedirectSettings};
 use bellwether_message::reverse::ReverseMode;
 use bellwether_message::rewrite::{PathRewrite, Rewrite, RewriteError};
 use bellwether_message::{path, readings};
-use bellwether_route::live_addresses::AddressUse;
+use bellwether_route::addresses::{AddressUse, Addresses};
 use bellwether_route::{
     ConnectionMatch, GrpcMatch, HostPattern, HostPatternError, MatchSettings, PathMatch, Pattern,
     PatternInput, ValueMatch,
@@ -198,14 +198,9 @@ fn one(
     let operation = operation::rules(&policy.operation, operation::by_system(route, cx), cx);
     let session = cx.sessions.of(index, action.clusters().first().copied());
     let (rate_limits, shared_limits) = policy::rate_limits(policy, &name, &state, cx);
-    let edge = guarded_edge(route, policy, &action, cx);
-    close_other_spellings(&mut matches, &action, edge.as_deref());
-    if closes(&action, edge.as_deref()) {
-        meaning::host_rule(route, policy, &mut matches, cx);
-    }
-    let compiled = Route {
-        path: matches.path.clone(),
-        edge,
+    let mut compiled = Route {
+        path: PathMatch::Any,
+        edge: None,
         action,
         // An inner none is an error that has been reported.
         rewrite: rewrite.flatten().map(Box::new),
@@ -228,6 +223,7 @@ fn one(
         rate_limits,
         shared_limits,
         max_in_flight: policy.max_in_flight.value,
+        is_logged: policy.access_log.value,
         hedge: policy::hedge(policy).map(Box::new),
         failure_when,
         breakers,
@@ -235,8 +231,14 @@ fn one(
         metrics: cx.registry.recorder().route(&name),
         name,
     };
+    compiled.edge = edge::rules(&compiled, route, policy, cx);
+    close_other_spellings(&mut matches, &compiled.action, compiled.edge.as_deref());
+    if closes(&compiled.action, compiled.edge.as_deref()) {
+        meaning::host_rule(route, policy, &mut matches, cx);
+    }
+    compiled.path = matches.path.clone();
     Some(CompiledRoute {
-        route: Arc::new(super::options::add(compiled, route, policy, cx)),
+        route: Arc::new(compiled),
         source: RouteSource::Document(index),
         matches,
         holds_for_bytes: names_peer_or_port(route, policy)
@@ -247,21 +249,6 @@ fn one(
 
 fn names_peer_or_port(route: &written::Route, policy: &Policy) -> bool {
     route.matches.peer.is_some() || route.matches.port.is_some() || policy.allow.peers().next().is_some()
-}
-
-/// Edge settings, in which an `allow` admits nobody if the route has an empty condition.
-fn guarded_edge(
-    route: &written::Route,
-    policy: &Policy,
-    action: &Action,
-    cx: &mut CompileContext<'_>,
-) -> Option<Box<EdgeRules>> {
-    let has_shares = matches!(action, Action::Forward(Target::Shares(_)));
-    let mut edge = edge::rules(policy, action, cx).or_else(|| has_shares.then(Box::default))?;
-    if edge.allow.is_some() && empty_condition(&route.matches, &cx.out.sources).is_some() {
-        edge.allow = Some(Arc::new([]));
-    }
-    Some(edge)
 }
 
 /// True if a route keeps requests out.
@@ -305,7 +292,7 @@ fn chosen(written: &Sp<Option<WordOr<Auto, Duration>>>, own: Option<Duration>) -
 }
 
 /// The entries of `match.client_ip`. What the route does to these clients decides what is safe while their file is damaged.
-fn matched_clients(index: usize, route: &written::Route, cx: &mut CompileContext<'_>) -> Vec<ipnet::IpNet> {
+fn matched_clients(index: usize, route: &written::Route, cx: &mut CompileContext<'_>) -> Vec<Addresses> {
     let Some(written) = &route.matches.client_ip else {
         return Vec::new();
     };
@@ -638,6 +625,7 @@ fn fallback(written: &WrittenFallback, edits: &HeaderEdits, cx: &mut CompileCont
         when: policy::fallback_words(written)
             .filter_map(policy::cause)
             .collect(),
+        reasons: policy::fallback_reasons(written).into(),
         to,
     })
 }

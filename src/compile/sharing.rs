@@ -11,7 +11,7 @@ use bytes::Bytes;
 use http::HeaderValue;
 
 use super::CompileContext;
-use bellwether_cluster::{ClusterOptions, ClusterSettings};
+use bellwether_cluster::ClusterSettings;
 use bellwether_config::Span;
 use bellwether_config::policy::OperationKind;
 use bellwether_message::direct_response::DirectResponse;
@@ -30,7 +30,6 @@ pub(super) const MAX_PATTERN_BYTES: usize = 512 << 20;
 #[derive(Default)]
 pub(super) struct SharedSettings {
     pub(super) clusters: Interner<ClusterSettings>,
-    pub(super) cluster_options: Interner<ClusterOptions>,
     pub(super) breakers: Interner<BreakerSettings>,
     pub(super) labels: Interner<BTreeMap<String, String>>,
     pub(super) retries: Interner<Retry>,

@@ -53,7 +53,7 @@ pub(super) fn unrouted(listener: &str, cx: &CompileContext<'_>) -> Tcp {
             policy: Default::default(),
             on_leader_change: OnLeaderChange::Close,
         },
-        allow: AllowedNetworks(None),
+        allow: AllowedNetworks::Any,
         metrics: cx.registry.recorder().tcp(listener),
     }
 }

@@ -1,28 +1,23 @@
 //! Files of addresses: `${file:PATH}` in a list of address blocks refers to the addresses in that file.
 //!
-//! A document holds one placeholder for each such item, however long the file is. The recording knows which file it stands for, and
-//! the compiler puts a reference to that file in its place.
+//! A document holds only the path, however long the file is. The recording has the addresses.
 
-use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::net::{IpAddr, Ipv4Addr};
 use std::path::Path;
 use std::sync::Arc;
 
-use ipnet::IpNet;
-
-use super::access_files::{AccessContent, AddressFileMentions};
+use super::access_files::AccessContent;
 use super::address_list::{AddressList, FlawKind};
 use super::diagnostic::{Diagnostic, SourceFiles};
 use super::interpolate;
 use super::table::{Cx, Many};
-use super::units::Cidr;
+use super::units::AddressItem;
 use super::yaml::{Node, NodeKind};
 
 /// Greatest number of errors and of warnings that are reported for one file.
 const MAX_REPORTED: usize = 10;
 
-/// The placeholder for an item of a list; none unless the item names a file.
-pub(crate) fn expand(node: &Node, cx: &mut Cx<'_>) -> Option<Vec<Cidr>> {
+/// Reads an item of a list; none unless it names a file.
+pub(crate) fn expand(node: &Node, cx: &mut Cx<'_>) -> Option<Vec<AddressItem>> {
     let NodeKind::Scalar(scalar) = &node.kind else {
         return None;
     };
@@ -34,7 +29,7 @@ pub(crate) fn expand(node: &Node, cx: &mut Cx<'_>) -> Option<Vec<Cidr>> {
     let reader = cx.reader;
     let access = &reader.inputs.access;
     // A pipe can be read only once, and a missing file gets its error, as in any other value.
-    if !access.addresses.has(&path) && (access.is_tolerant || !path.is_file()) {
+    if !access.addresses.has(&path) && !path.is_file() {
         return None;
     }
     let read = |path: &Path| {
@@ -44,34 +39,10 @@ pub(crate) fn expand(node: &Node, cx: &mut Cx<'_>) -> Option<Vec<Cidr>> {
         ))
     };
     let list = access.addresses.get(&path, read);
-    if !access.is_tolerant {
-        report(&list, node, cx);
-    }
+    report(&list, node, cx);
     cx.out.sources.noted.paths.push(node.span);
-    let mut mentions = access.mentions();
-    mentions.names.insert(node.span, name.to_owned());
-    let placeholder = placeholder(&path, &mut mentions);
-    Some(cx.public(node, vec![Cidr(placeholder)]))
-}
-
-/// A block that has no client and that nobody can configure, because IPv4-mapped addresses count as IPv4. It depends on the path, so
-/// that a reload reports a route as changed when it names another file.
-fn placeholder(path: &Path, mentions: &mut AddressFileMentions) -> IpNet {
-    let mut hasher = DefaultHasher::new();
-    loop {
-        path.hash(&mut hasher);
-        // The first two bits keep it apart from the mapped addresses that compiled lists use.
-        let address = Ipv4Addr::from_bits((0b10 << 30) | (hasher.finish() as u32 >> 2));
-        let block = IpAddr::from(address.to_ipv6_mapped()).into();
-        if mentions
-            .placeholders
-            .entry(block)
-            .or_insert_with(|| path.to_owned())
-            == path
-        {
-            return block;
-        }
-    }
+    access.address_file_names().insert(node.span, name.to_owned());
+    Some(cx.public(node, vec![AddressItem::File(path)]))
 }
 
 /// Reports the flaws of a file to `check`, a start or a reload. The lines are not quoted, because a file that was named by mistake may
@@ -110,7 +81,7 @@ fn report(list: &AddressList, node: &Node, cx: &mut Cx<'_>) {
 }
 
 /// True if the list has addresses from a file, which can change at any time.
-pub(crate) fn has_file(list: &Many<Cidr>, sources: &SourceFiles) -> bool {
+pub(crate) fn has_file(list: &Many<AddressItem>, sources: &SourceFiles) -> bool {
     list.iter()
         .any(|block| sources.slice(block.span).contains("${file:"))
 }

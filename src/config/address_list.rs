@@ -8,7 +8,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use bellwether_route::address_set::{AddressRange, AddressSet};
-use bellwether_route::live_addresses::AddressesByUse;
+use bellwether_route::addresses::AddressesByUse;
 
 use crate::access_files::{AccessText, Damage, Progress, describe_lines, split_last_line};
 use crate::address_lines::{AddressLine, ends_in_short_length};

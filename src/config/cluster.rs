@@ -4,8 +4,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::balance::BalancePolicy;
-pub use bellwether_core::balance::BalancePolicy as LbPolicy;
-pub use bellwether_core::panic::To as PanicTo;
 use bellwether_core::{Mode, panic};
 use bellwether_route::HashKey;
 use http::Method;
@@ -110,8 +108,6 @@ object! {
         leader: Sp<Option<Arc<Leader>>> = "off";
         /// Copies every write to all endpoints, for services without replication of their own. With `true`, undelivered writes are kept only in memory.
         replicate: Sp<Option<Arc<Replicate>>> = "off";
-    }
-    later LaterCluster in resolvers {
         /// When all clients of an operation give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time. HTTP writes are included only if you set this to `true` explicitly.
         overload_protection: Option<Sp<bool>> = none as "true, unless the cluster has a `max_in_flight`, a `max_in_flight_per_endpoint` or an enforced `adaptive_concurrency`";
         /// The request attribute that names the caller, such as `header:x-tenant`, so that [queues](overload.md#share-the-service-between-callers) can give each caller a fair share. Of a list, the first attribute that the request has counts. Without one, the caller is the client's mesh identity or address.

@@ -22,8 +22,6 @@ object! {
         precompressed: Sp<bool> = "false";
         /// Allows files and directories whose names begin with a dot. `.well-known` is always allowed.
         dot_files: Sp<bool> = "false";
-    }
-    later LaterFiles in index {
         /// Directories outside `root` into which symbolic links may point. Other links that leave `root` are not followed.
         allow_links_to: Option<Sp<Many<OutputPath>>> = none;
         /// The `charset` that is declared for `text/*` files. `auto` declares UTF-8, except for HTML, CSS, JavaScript and XML.
@@ -43,7 +41,7 @@ object! {
 
 object! {
     /// [Caches responses](cache.md) in memory, as their `Cache-Control` headers allow. Set it to `true` to use the defaults.
-    Cache = "cache", short_true true, #[non_exhaustive] {
+    Cache = "cache", short_true true {
         /// How long a response stays fresh if its headers do not say. It never overrides the [privacy rules](cache.md#what-is-never-shared).
         ttl: Sp<Option<Duration>> = "off" in (1, u32::MAX);
         /// How long an expired response may replace an error, unless it has its own `stale-if-error`. `auto` is one minute, and only while the service cannot be reached. `off` also ignores that directive.
@@ -57,7 +55,7 @@ object! {
 
 object! {
     /// The memory that all routes with a [`cache`](cache.md) share.
-    CacheSpace = "runtime.cache", #[non_exhaustive] {
+    CacheSpace = "runtime.cache" {
         /// The total size of the cache, including headers, keys and responses that are still arriving.
         max_size: Sp<Size> = "64MiB";
     }

@@ -19,8 +19,6 @@ pub struct Span {
     file: u16,
     start: u32,
     end: u32,
-    /// In the position of a key: the index of its value among all words, if it is a [later one](super::later); otherwise 0.
-    later_word: u16,
 }
 
 impl Span {
@@ -29,14 +27,12 @@ impl Span {
         file: u16::MAX,
         start: 0,
         end: 0,
-        later_word: 0,
     };
     /// Mark for a value that comes from `profile:`.
     pub const PROFILE: Self = Self {
         file: u16::MAX - 1,
         start: 0,
         end: 0,
-        later_word: 0,
     };
 
     /// Position of the bytes `start..end` of a file.
@@ -47,7 +43,6 @@ impl Span {
             file: file.0,
             start: clamp(start),
             end: clamp(end.max(start)),
-            later_word: 0,
         }
     }
 
@@ -93,15 +88,6 @@ impl Span {
         Self { file: file.0, ..self }
     }
 
-    pub(crate) fn with_later_word(self, index: usize) -> Self {
-        let later_word = u16::try_from(index).unwrap_or(0);
-        Self { later_word, ..self }
-    }
-
-    pub(crate) fn later_word(self) -> Option<usize> {
-        (self.later_word > 0).then_some(self.later_word.into())
-    }
-
     /// This span, extended over `other` if that is in the same file.
     pub(crate) fn covering(self, other: Self) -> Self {
         match self.file == other.file {
@@ -109,7 +95,6 @@ impl Span {
                 file: self.file,
                 start: self.start.min(other.start),
                 end: self.end.max(other.end),
-                later_word: 0,
             },
             false => self,
         }

@@ -8,7 +8,7 @@ use http::{HeaderName, Method};
 use super::diagnostic::Diagnostic;
 use super::table::{Cx, FieldType, Lower, Many, Map, ShownValue, Sp, object};
 use super::tls::ClusterTls;
-use super::units::{Cidr, FilePath, Size, StatusRange, Url};
+use super::units::{AddressItem, FilePath, Size, StatusRange, Url};
 use super::yaml::{Node, NodeKind};
 use crate::advice;
 
@@ -96,7 +96,7 @@ object! {
     /// An [access rule](edge.md#access-rules). A request must meet every condition of an entry, and in a list of entries, any one is enough. As a shorthand, you can give just the value of `client_ip`.
     AllowEntry = "allow", short client_ip {
         /// The client addresses to admit, while others get 403. Behind `trusted_proxies`, the address that they report is checked.
-        client_ip: Option<Sp<Many<Cidr>>> = none;
+        client_ip: Option<Sp<Many<AddressItem>>> = none;
         /// The SPIFFE IDs to admit, such as `spiffe://prod/ns/shop/sa/*`. A client without a verified certificate that matches gets 403.
         peers: Option<Sp<Many<String>>> = none;
         /// Requires HTTP basic authentication against this `htpasswd` file, with bcrypt, SHA-512, SHA-256 or apr1 hashes. A missing or wrong password gets 401.

@@ -54,14 +54,7 @@ pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
         .as_ref()
         .and_then(|_| super::mesh::service_defaults(config, out));
     let pooled: Vec<_> = (config.postgres_listeners())
-        .filter_map(|(_, postgres)| {
-            postgres
-                .later()
-                .pool
-                .value
-                .as_ref()
-                .map(|_| &postgres.cluster.value)
-        })
+        .filter_map(|(_, postgres)| postgres.pool.value.as_ref().map(|_| &postgres.cluster.value))
         .collect();
     let clusters = config.clusters.iter().map(|(name, cluster)| {
         let defaults = match cluster.service {

@@ -20,20 +20,6 @@ pub(crate) struct RecordedInputs {
     pub(crate) access: AccessInputs,
 }
 
-impl RecordedInputs {
-    /// The same answers, except about access files.
-    pub(crate) fn with_access(&self, access: AccessInputs) -> Self {
-        Self {
-            contents: self.contents.all().into(),
-            noted: FirstAnswers::default(),
-            exists: self.exists.all().into(),
-            matches: self.matches.all().into(),
-            canonical: self.canonical.all().into(),
-            access,
-        }
-    }
-}
-
 /// The first answer about each path.
 pub(crate) struct FirstAnswers<T>(Mutex<BTreeMap<PathBuf, T>>);
 

@@ -193,7 +193,6 @@ pub const NEEDLESS: &[(&str, &str)] = &[
 /// Blocks and directives of nginx and HAProxy that `check` only explains, because no change of one line does their job.
 ///
 /// A word such as `http-request_deny` stands for a directive together with its first argument.
-#[doc(hidden)]
 #[rustfmt::skip]
 pub const EXPLAINED: &[(&str, &str)] = &[
     ("http", "its servers become `listeners` and `routes`, and shared settings go in `defaults`"),

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use bellwether_core::group::Operation;
-pub use bellwether_core::group::Operation as ReadOrWrite;
 use http::HeaderName;
 
 use super::edge::AllowList;
@@ -11,7 +10,7 @@ use super::policy::Consistency;
 use super::postgres::ListenerPostgres;
 use super::table::{List, Many, Map, Sp, object, words};
 use super::tls::{ClientAuthMode, ListenerTls};
-use super::units::{Auto, ByteRate, Cidr, ConfigAddress, HostPatternText, Size, WordOr};
+use super::units::{AddressItem, Auto, ByteRate, ConfigAddress, HostPatternText, Size, WordOr};
 
 words! {
     /// Direction of the traffic, seen from the application.
@@ -61,7 +60,7 @@ object! {
         /// Whether connections begin with a PROXY protocol header (v1 or v2), in which a load balancer reports the client's address. It is accepted only from `trusted_proxies`.
         proxy_protocol: Sp<ProxyProtocolIn> = "off";
         /// The addresses of the load balancers or proxies in front of this one, whose `X-Forwarded-*`, `Forwarded`, `x-bellwether-*` and PROXY protocol headers are trusted. `[]` also turns off the default trust between sidecars.
-        trusted_proxies: Option<Sp<Many<Cidr>>> = none;
+        trusted_proxies: Option<Sp<Many<AddressItem>>> = none;
         /// The header in which `trusted_proxies` report the client's IP address, such as `x-real-ip` or `cf-connecting-ip`.
         client_ip_header: Option<Sp<HeaderName>> = none as "X-Forwarded-For, else Forwarded";
         /// Makes this a transparent proxy listener, which accepts only connections that are redirected by the firewall rules of `bellwether capture install`.
@@ -76,10 +75,8 @@ object! {
         error_detail: Sp<ErrorDetail> = "standard";
         /// Whether this listener's requests are written to the access log.
         access_log: Sp<bool> = "true";
-    }
-    later LaterListener in protocols {
         /// The only addresses that may connect, such as [those of your CDN](edge.md#accepting-only-a-cdn). This checks the source of the connection itself, never a forwarded client address.
-        accept_from: Option<Sp<Many<Cidr>>> = none as "any";
+        accept_from: Option<Sp<Many<AddressItem>>> = none as "any";
     }
 }
 
@@ -103,7 +100,7 @@ object! {
         /// Splits the connections between several clusters. Each entry maps a cluster's name to its relative weight.
         weighted_clusters: Option<Sp<Map<u32>>> = none;
         /// The client addresses that may connect. Connections from other addresses are reset.
-        allow: Sp<AllowList<Cidr>> = "off";
+        allow: Sp<AllowList<AddressItem>> = "off";
         /// Where connections go if the cluster has a `leader`. `write` sends them to the leader, and `read` to an endpoint that meets `consistency`.
         operation: Sp<Operation> = "write";
         /// How fresh a replica's data must be with `operation: read`. The levels `read_your_writes` and `monotonic` are not available for TCP.

@@ -7,7 +7,7 @@ use super::cluster::{Cluster, Discovery, DiscoveryKubernetes, LoadBalancing};
 use super::diagnostic::{Diagnostics, Span};
 use super::route::Route;
 use super::table::{Cx, List, Lower, Many, Sp, object, words};
-use super::units::{Cidr, FilePath, Url};
+use super::units::{AddressItem, FilePath, Url};
 use super::yaml::{Key, Node, NodeKind};
 use super::{ConfigReader, Document, effective};
 
@@ -24,7 +24,7 @@ object! {
         /// The Services and pods without a sidecar that may still be called in `strict` mode. Write `NAME.NAMESPACE`, where either part can be `*`.
         plain_text: Sp<Many<String>> = "[*.kube-system]" as "`\"*.kube-system\"`";
         /// The address ranges of your pods and Services. Calls to other addresses are passed through without being looked up in Kubernetes.
-        networks: Sp<Many<Cidr>> = "[10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, fc00::/7]" as "private addresses";
+        networks: Sp<Many<AddressItem>> = "[10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, fc00::/7]" as "private addresses";
         /// The sidecar starts watching a Service when it is first called, and stops after this long without a connection to it.
         idle_timeout: Sp<Duration> = "10m" in (1_000, u32::MAX);
         /// The namespace of the sidecar's own pod.
@@ -35,8 +35,6 @@ object! {
         token: Option<Sp<FilePath>> = none as "the service account's; none for another `server`";
         /// A file with the CA certificates that verify the API server.
         ca: Option<Sp<FilePath>> = none as "the service account's; system roots for another `server`";
-    }
-    later LaterMesh in networks {
         /// The [policies](egress.md) for calls to addresses that belong to no Service or pod. A `deny` in any of them wins, and their `allow` lists add up.
         egress: Sp<List<EgressPolicy>> = "[]" as "everything is allowed";
     }
@@ -44,12 +42,12 @@ object! {
 
 words! {
     /// Whether an egress policy acts.
-    EgressMode #[non_exhaustive]: "mode", "modes" { Enforce = "enforce", Audit = "audit" }
+    EgressMode: "mode", "modes" { Enforce = "enforce", Audit = "audit" }
 }
 
 object! {
     /// Allows and denies hosts outside the cluster.
-    EgressPolicy = "mesh.egress", #[non_exhaustive] {
+    EgressPolicy = "mesh.egress" {
         /// The name by which messages refer to this policy.
         name: Sp<String> = req;
         /// `enforce` refuses the calls that the policy does not permit. `audit` lets them through, and reports them in `status`.
@@ -63,7 +61,7 @@ object! {
 
 object! {
     /// Some hosts outside the cluster. As a shorthand, you can give just the value of `hosts`.
-    EgressRule = "mesh.egress.rule", short hosts, #[non_exhaustive] {
+    EgressRule = "mesh.egress.rule", short hosts {
         /// Names such as `api.example.com`, wildcards such as `*.example.com`, addresses, address blocks such as `192.0.2.0/24`, or `*` for everything.
         hosts: Sp<Many<String>> = req;
         /// The destination ports to which the rule applies.
@@ -204,8 +202,7 @@ pub(super) fn use_server_of(mesh: &Mesh, cluster: &mut Cluster) {
 pub(super) fn service_defaults(config: &super::Config, out: &mut Diagnostics) -> Option<Cluster> {
     let plain: Cluster = lowered("{}", out)?;
     let defaults = config.defaults.cluster.as_deref().unwrap_or(&plain).clone();
-    let later = defaults.later().clone();
-    let released = Cluster {
+    Some(Cluster {
         load_balancing: defaults.load_balancing,
         outlier_detection: defaults.outlier_detection,
         panic: defaults.panic,
@@ -215,9 +212,10 @@ pub(super) fn service_defaults(config: &super::Config, out: &mut Diagnostics) ->
         limits: defaults.limits,
         adaptive_concurrency: defaults.adaptive_concurrency,
         retry_budget: defaults.retry_budget,
+        overload_protection: defaults.overload_protection,
+        tenant: defaults.tenant,
         ..plain
-    };
-    Some(released.with_later(later))
+    })
 }
 
 fn lowered<T: Lower>(text: &str, out: &mut Diagnostics) -> Option<T> {

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 pub use bellwether_core::Mode;
 use bellwether_core::group::CapPreference;
-pub use bellwether_core::group::CapPreference as CpOrAp;
 pub use bellwether_core::group::consistency::OnStale;
 pub use bellwether_core::shed::Priority;
 use bellwether_core::turn;
@@ -13,7 +12,6 @@ use bellwether_route::HashKey;
 use http::HeaderName;
 
 use super::edge::{AllowEntry, AllowList, Compression, Cors, StatusOr};
-use super::later::{Carrier, Slot};
 use super::route::{DirectResponse, HeaderEdits};
 use super::table::{Many, Sp, object, words};
 use super::units::{
@@ -52,9 +50,8 @@ words! {
     FallbackWhen: "reason", "reasons" {
         BreakerOpen = "breaker_open", NoEndpoint = "no_endpoint", NoLeader = "no_leader", Overflow = "overflow",
         UpstreamTimeout = "upstream_timeout", RetryExhausted = "retry_exhausted",
+        ConnectFailed = "connect_failed", ProxyError = "proxy_error",
     }
-    /// All words of `fallback.when`.
-    later FallbackWord { ConnectFailed = "connect_failed" as RetryExhausted, ProxyError = "proxy_error" as RetryExhausted }
 }
 words! {
     /// Clients that get an error page.
@@ -147,8 +144,6 @@ object! {
         max_in_flight: Sp<Option<u32>> = "off" in (1, u32::MAX);
         /// Which responses count as failures for circuit breakers and outlier detection.
         failure_when: Sp<Arc<FailureWhen>> = "{}";
-    }
-    later LaterPolicy in failure_when {
         /// Keeps responses in memory, and serves them to other clients for as long as their headers allow.
         cache: Sp<Option<Arc<super::content::Cache>>> = "off";
     }
@@ -180,17 +175,6 @@ object! {
         grpc_status: Sp<Many<GrpcStatus>> = "[unknown, deadline_exceeded, internal, unavailable, data_loss]";
         /// A successful response that takes longer than this is counted as slow. It is not a failure.
         slower_than: Sp<Option<Duration>> = "off" in (1, u32::MAX);
-    }
-}
-
-/// A policy has no list of its own that is always there.
-impl Carrier for FailureWhen {
-    fn slot(&self) -> Option<&Slot> {
-        self.status.slot()
-    }
-
-    fn set_slot(&mut self, slot: Slot) {
-        self.status.set_slot(slot);
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::edge::AllowList;
 use super::policy::{BreakerScope, CircuitBreaker, ConsistencyPolicy, OnLost};
 use super::table::{Many, Map, Sp, object};
-use super::units::{Cidr, MaxStaleness, Secret};
+use super::units::{AddressItem, MaxStaleness, Secret};
 use super::{Config, effective};
 
 object! {
@@ -16,19 +16,17 @@ object! {
         /// How fresh a replica must be to answer a read. By default, all queries run on the primary.
         consistency: Sp<PostgresConsistency> = "leader";
         /// The client addresses that may connect.
-        allow: Sp<AllowList<Cidr>> = "off";
+        allow: Sp<AllowList<AddressItem>> = "off";
         /// The password of each database role. Use this if `leader.user` cannot read password verifiers from the server, as on managed services.
         users: Option<Sp<Map<Secret>>> = none;
         /// Closes a session that has run no transaction for this long.
         idle_timeout: Sp<Option<Duration>> = "off" in (1, u32::MAX);
         /// Gives each replica a circuit breaker, which counts failed connections rather than failed queries. It never applies to the primary.
         circuit_breaker: Sp<Option<CircuitBreaker>> = "off";
-    }
-    later LaterListenerPostgres in users {
         /// Maps each database role to the addresses from which it may log in. `"*"` covers the roles that are not listed. Clients must also pass `allow`.
-        allow_roles: Option<Sp<Map<AllowList<Cidr>>>> = none;
+        allow_roles: Option<Sp<Map<AllowList<AddressItem>>>> = none;
         /// The client addresses, besides the proxy's own, that may log in without a password when the server asks for none. The proxy checks the password of all other clients itself.
-        trust: Option<Sp<Many<Cidr>>> = none;
+        trust: Option<Sp<Many<AddressItem>>> = none;
         /// Turns on connection pooling, so that many client sessions share a few server connections.
         pool: Sp<Option<PostgresPool>> = "off";
         /// The extensions and procedural languages that keep data for a session. A session that calls one of their volatile functions is [pinned](postgres-reference.md#pinned-sessions). A list that you set replaces the default one.
@@ -38,7 +36,7 @@ object! {
 
 object! {
     /// [Connection pooling](postgres-pool.md) gives a session a server connection only while it is running a transaction. As a shorthand, you can give just the value of `size`.
-    PostgresPool = "listener.postgres.pool", short size, #[non_exhaustive] {
+    PostgresPool = "listener.postgres.pool", short size {
         /// The maximum number of connections to each server for each combination of role and database, across all worker threads. Pinned sessions, such as those that hold an advisory lock, do not count.
         size: Sp<u32> = req in (1, 10_000);
         /// How long a transaction waits for a free connection before it fails with error 53300.
@@ -60,7 +58,7 @@ object! {
 
 object! {
     /// The pool sizes of one role or database. As a shorthand, you can give just the value of `size`.
-    PoolSizes = "listener.postgres.pool.sizes", short size, #[non_exhaustive] {
+    PoolSizes = "listener.postgres.pool.sizes", short size {
         /// The maximum number of connections.
         size: Option<Sp<u32>> = none as "the pool's" in (1, 10_000);
         /// The minimum number of connections.

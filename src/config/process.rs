@@ -67,8 +67,6 @@ object! {
         buffer: Sp<super::content::BufferSpace> = "{}";
         /// A file that preserves what the proxy has learned across restarts, such as discovered endpoints, open circuit breakers and leader epochs.
         state_file: Option<Sp<OutputPath>> = none as "$BELLWETHER_STATE_FILE";
-    }
-    later LaterRuntime in session_keys {
         /// The memory that all routes with a `cache` share.
         cache: Sp<super::content::CacheSpace> = "{}";
     }

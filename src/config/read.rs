@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bellwether_core::text;
 
-use super::access_files::AccessInputs;
 use super::diagnostic::{Diagnostic, Diagnostics, FileId, Severity, SourceFiles, Span};
 use super::inputs::RecordedInputs;
 use super::partial::{self, FileSummary, Layout, Section};
@@ -59,7 +58,6 @@ pub struct ConfigReader {
 }
 
 /// The inputs of a valid configuration, which are much smaller than its [`Document`].
-#[derive(Debug)]
 pub struct ConfigRecording {
     pub(crate) reader: ConfigReader,
     name: String,
@@ -67,6 +65,13 @@ pub struct ConfigRecording {
     bytes: Box<[u8]>,
     /// None if a reload reads the configuration completely.
     pub(crate) layout: Option<Layout>,
+}
+
+/// Shows no contents, because files can hold secrets.
+impl std::fmt::Debug for ConfigRecording {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("ConfigRecording").finish_non_exhaustive()
+    }
 }
 
 impl ConfigRecording {
@@ -118,15 +123,6 @@ impl ConfigRecording {
         self.reader
             .document(&self.name, self.path.as_deref(), &self.bytes)
             .ok()
-    }
-
-    /// Like [`Self::replay`], with other access files.
-    pub(crate) fn replay_with(&self, access: AccessInputs) -> Result<Document, Diagnostics> {
-        let reader = ConfigReader {
-            inputs: Arc::new(self.reader.inputs.with_access(access)),
-            ..self.reader.clone()
-        };
-        reader.document(&self.name, self.path.as_deref(), &self.bytes)
     }
 
     /// Begins a new reading of the same main file.
@@ -213,13 +209,6 @@ impl ConfigReader {
     #[must_use]
     pub const fn without_files(mut self) -> Self {
         self.has_no_files = true;
-        self
-    }
-
-    /// Changes nothing.
-    #[deprecated = "every block is performed"]
-    #[must_use]
-    pub const fn with_every_block(self) -> Self {
         self
     }
 

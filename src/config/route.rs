@@ -9,7 +9,7 @@ use super::policy::Policy;
 use super::replicate::KeptVersions;
 use super::table::{Many, Map, Sp, object, words};
 use super::transaction::Transaction;
-use super::units::{Cidr, FilePath, GrpcStatus, HostPatternText, Percent, RegexText, UrlPath};
+use super::units::{AddressItem, FilePath, GrpcStatus, HostPatternText, Percent, RegexText, UrlPath};
 
 words! {
     /// Scheme of a request or a redirect.
@@ -130,7 +130,7 @@ object! {
         /// Matches gRPC calls (content type `application/grpc`) by service and method.
         grpc: Option<Sp<GrpcMatch>> = none;
         /// Matches the client's IP address. Behind `trusted_proxies`, this is the address that they report.
-        client_ip: Option<Sp<Many<Cidr>>> = none;
+        client_ip: Option<Sp<Many<AddressItem>>> = none;
         /// Matches the SPIFFE ID in the client's verified certificate, with a pattern such as `spiffe://prod/ns/shop/sa/*`.
         peer: Option<Sp<Many<String>>> = none;
         /// Matches the port to which the client connected. For a captured connection, this is the original destination port.

@@ -247,7 +247,7 @@ fn own_keys(own: &impl Lower) -> OwnKeys {
 
 struct Writer<'a> {
     found: &'a Diagnostics,
-    /// The file of addresses that is named at each position. The document has only a placeholder there.
+    /// The file of addresses that is named at each position. The document has its whole path.
     address_files: HashMap<Span, String>,
     origin: bool,
     /// Values that were set aside, by their position.

@@ -19,7 +19,6 @@ use std::sync::Arc;
 
 use super::advice::pasted;
 use super::diagnostic::{Diagnostic, Diagnostics, Span};
-use super::later::{self, Slot};
 use super::yaml::{Key, Node, NodeKind, Style};
 use super::{advice, examples, suggest};
 use crate::Cause;
@@ -48,24 +47,15 @@ impl<T> Sp<T> {
 impl<T: Lower> Sp<T> {
     /// Reads a value that stands under `key`.
     fn read(key: Span, node: &Node, cx: &mut Cx<'_>) -> Option<Self> {
-        cx.later_word = 0;
-        let value = T::lower(node, cx);
-        let key = key.with_later_word(std::mem::take(&mut cx.later_word));
         Some(Self {
-            value: value?,
+            value: T::lower(node, cx)?,
             span: node.span,
             key,
         })
     }
 
     fn shown(&self) -> (ShownValue, Span) {
-        let mut shown = self.value.show();
-        if let (Some(_), ShownValue::Text(text)) = (self.key.later_word(), &mut shown)
-            && let Some(word) = later::word(&T::ty(), text, self.key)
-        {
-            word.clone_into(text);
-        }
-        (shown, self.span)
+        (self.value.show(), self.span)
     }
 }
 
@@ -73,7 +63,6 @@ impl<T: Lower> Sp<T> {
 impl<T: Hash> Hash for Sp<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.value.hash(state);
-        self.key.later_word().inspect(|word| word.hash(state));
     }
 }
 
@@ -86,14 +75,14 @@ impl<T> Deref for Sp<T> {
 
 /// A single value or a list: `T+` in the tables. Routes and clusters that inherit it share its items.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Many<T>(pub Arc<[Sp<T>]>, u64, pub(crate) Slot);
+pub struct Many<T>(pub Arc<[Sp<T>]>, u64);
 
 impl<T: Hash> Many<T> {
     /// Hashes the items once, because thousands of routes may inherit thousands of them.
     pub(crate) fn new(items: Vec<Sp<T>>) -> Self {
         let mut hasher = DefaultHasher::new();
         items.hash(&mut hasher);
-        Self(items.into(), hasher.finish(), Slot::default())
+        Self(items.into(), hasher.finish())
     }
 }
 
@@ -106,7 +95,6 @@ impl<T: Hash> Default for Many<T> {
 impl<T> Hash for Many<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.1.hash(state);
-        self.2.hash(state);
     }
 }
 
@@ -137,7 +125,6 @@ pub struct Map<T> {
     pub declared: Vec<(String, Span)>,
     /// Declared names, with their indices in `entries` if their values could be read.
     indices: BTreeMap<Box<str>, Option<usize>>,
-    pub(crate) later: Slot,
 }
 
 /// An entry of a map.
@@ -152,7 +139,6 @@ pub struct Entry<T> {
 impl<T: Hash> Hash for Map<T> {
     fn hash<H: Hasher>(&self, state: &mut H) {
         self.entries.hash(state);
-        self.later.hash(state);
     }
 }
 
@@ -162,7 +148,6 @@ impl<T> Default for Map<T> {
             entries: Vec::new(),
             declared: Vec::new(),
             indices: BTreeMap::new(),
-            later: Slot::default(),
         }
     }
 }
@@ -298,8 +283,6 @@ pub struct Cx<'a> {
     pub reader: &'a super::read::ConfigReader,
     /// Number of bytes that `${…}` has filled in so far.
     pub(crate) filled: usize,
-    /// Index of the later word that has just been read; otherwise 0.
-    pub(crate) later_word: usize,
     /// Names from the root to the current position.
     path: Vec<String>,
     /// Names of the tables that enclose the current position, innermost last.
@@ -315,7 +298,6 @@ impl<'a> Cx<'a> {
             out,
             reader,
             filled: 0,
-            later_word: 0,
             path: Vec::new(),
             tables: Vec::new(),
             defaults: Vec::new(),
@@ -1129,20 +1111,6 @@ macro_rules! config_option {
     };
 }
 
-/// The expression, in a part of a macro that exists only with the given optional name.
-macro_rules! config_if {
-    ($name:ident, $value:expr) => {
-        $value
-    };
-}
-
-/// The first of one or two expressions.
-macro_rules! config_first {
-    ($first:expr $(, $second:expr)?) => {
-        $first
-    };
-}
-
 /// Key of a row. It differs from the name of the field if it is a keyword of Rust.
 macro_rules! config_key {
     ($field:ident) => {
@@ -1170,72 +1138,19 @@ macro_rules! config_key {
 /// Optional parts: after the default, `as "shown in the reference"` and `in (low, high)`; after the name of the table,
 /// `short field` (a bare value stands for that field) and `short_true true`; as last line, `..policy: Policy` (the rows
 /// of that table are also allowed).
-///
-/// A new table has `, #[non_exhaustive]` before its rows. A released one takes new keys in a section after them:
-///
-/// ```text
-/// later LaterCluster in resolvers {
-///     /// Meaning.
-///     warm_up: Sp<bool> = "false";
-///     limits: Sp<LaterClusterLimits> = "{}";
-/// }
-/// ```
-///
-/// The value is then `cluster.later().warm_up`. `in` names a list or map of the table that carries the values; no code may
-/// replace that field. A table without one leaves `in` out, and its parent repeats its row with the companion as the type, as
-/// for `limits` above.
 macro_rules! object {
     (
         $(#[doc = $doc:literal])*
-        $name:ident = $table:literal $(, short $short:ident)? $(, short_true $short_true:literal)?
-        $(, #[$attribute:meta])? $(, lower_by $lower:path)? {
+        $name:ident = $table:literal $(, short $short:ident)? $(, short_true $short_true:literal)? {
             $(
                 $(#[doc = $field_doc:literal])*
                 $field:ident $(@ $key:literal)? : $ty:ty = $fallback:tt $(as $shown:literal)? $(in $range:tt)? ;
             )*
             $( .. $flat:ident : $flat_ty:ty ; )?
         }
-        $( later $later:ident $(in $carrier:ident)? { $($later_rows:tt)* } )?
     ) => {
-        $(
-            $crate::table::object! {
-                /// Keys that are newer than the struct of their table.
-                $later = $table, #[non_exhaustive], lower_by $crate::later::lower { $($later_rows)* }
-            }
-
-            $(
-                impl $name {
-                    /// Values of the keys that are newer than this struct.
-                    #[must_use]
-                    pub fn later(&self) -> &$later {
-                        $crate::later::carried(&self.$carrier).unwrap_or_else(|| Self::later_defaults())
-                    }
-
-                    /// Replaces those values.
-                    #[must_use]
-                    pub fn with_later(mut self, later: $later) -> Self {
-                        $crate::later::carry(&mut self.$carrier, later, Self::later_defaults());
-                        self
-                    }
-
-                    fn later_defaults() -> &'static $later {
-                        static DEFAULTS: std::sync::LazyLock<$later> = std::sync::LazyLock::new($crate::later::defaults);
-                        &DEFAULTS
-                    }
-
-                    /// Combines the released and the later keys of two levels apart, if there are any of the latter.
-                    fn combined(&self, base: &Self, released: fn(&Self, &Self) -> Self, later: fn(&$later, &$later) -> $later) -> Option<Self> {
-                        $crate::later::carried::<$later>(&self.$carrier).or_else(|| $crate::later::carried(&base.$carrier))?;
-                        let bare = |level: &Self| level.clone().with_later(Self::later_defaults().clone());
-                        Some(released(&bare(self), &bare(base)).with_later(later(self.later(), base.later())))
-                    }
-                }
-            )?
-        )?
-
         $(#[doc = $doc])*
         #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-        $(#[$attribute])?
         pub struct $name {
             $( $(#[doc = $field_doc])* pub $field: $ty, )*
             $(
@@ -1260,7 +1175,6 @@ macro_rules! object {
                         flat: false,
                     },
                 )*];
-                $( $crate::later::add_rows(&mut rows, <$later>::table()); )?
                 let flat: Option<&'static str> = $crate::table::config_option!($(<$flat_ty>::table().name)?);
                 $(
                     let more = <$flat_ty>::table();
@@ -1276,7 +1190,6 @@ macro_rules! object {
                 }
             }
 
-            #[allow(unused_variables, reason = "a companion can be empty, and only a carrier keeps one")]
             pub fn fill(block: &mut $crate::table::Block<'_>, cx: &mut $crate::table::Cx<'_>) -> Option<Self> {
                 $(
                     let $field: Option<$ty> = block.field(
@@ -1287,21 +1200,13 @@ macro_rules! object {
                     );
                 )*
                 $( let $flat = <$flat_ty>::fill(block, cx); )?
-                $( let later = <$later>::fill(block, cx); )?
-                let filled = Self { $( $field: $field?, )* $( $flat: $flat?, )? };
-                Some(filled $($( .with_later($crate::table::config_if!($carrier, later?)) )?)?)
+                Some(Self { $( $field: $field?, )* $( $flat: $flat?, )? })
             }
 
             /// Combines this block with the one of the level below: values of this one have priority, and inner blocks
             /// are merged.
             #[must_use]
-            #[allow(unused_variables, reason = "a companion can be empty")]
             pub fn merged_over(&self, base: &Self) -> Self {
-                $($(
-                    if let Some(merged) = $crate::table::config_if!($carrier, self.combined(base, Self::merged_over, <$later>::merged_over)) {
-                        return merged;
-                    }
-                )?)?
                 Self { $( $field: $crate::table::Field::merged(&self.$field, &base.$field), )* $( $flat: self.$flat.merged_over(&base.$flat), )? }
             }
         }
@@ -1311,10 +1216,8 @@ macro_rules! object {
                 $crate::table::FieldType::Object(Self::table)
             }
             fn lower(node: &$crate::yaml::Node, cx: &mut $crate::table::Cx<'_>) -> Option<Self> {
-                $crate::table::config_first!($($lower(node, cx, Self::fill),)? {
-                    let short: Option<&'static str> = $crate::table::config_option!($(stringify!($short))?);
-                    $crate::table::lower_object(node, Self::table, short, false $(|| $short_true)?, cx, Self::fill)
-                })
+                let short: Option<&'static str> = $crate::table::config_option!($(stringify!($short))?);
+                $crate::table::lower_object(node, Self::table, short, false $(|| $short_true)?, cx, Self::fill)
             }
             fn show(&self) -> $crate::table::ShownValue {
                 #[allow(unused_mut, reason = "only tables with a flattened one extend their rows")]
@@ -1324,12 +1227,6 @@ macro_rules! object {
                         rows.push(($crate::table::config_key!($field $($key)?).to_owned(), shown, span));
                     }
                 )*
-                $($(
-                    if $crate::table::Field::show(&$crate::later::bare(&self.$carrier)).is_none() {
-                        rows.retain(|(key, ..)| key != stringify!($carrier));
-                    }
-                    $crate::later::add_shown(&mut rows, <$later as $crate::table::Lower>::show(self.later()));
-                )?)?
                 $(
                     if let $crate::table::ShownValue::Map(more) = $crate::table::Lower::show(&self.$flat) {
                         rows.extend(more);
@@ -1337,13 +1234,7 @@ macro_rules! object {
                 )?
                 $crate::table::ShownValue::Map(rows)
             }
-            #[allow(unused_variables, reason = "a companion can be empty")]
             fn over(&self, base: &Self) -> Self {
-                $($(
-                    if let Some(merged) = $crate::table::config_if!($carrier, self.combined(base, Self::over, <$later>::over)) {
-                        return merged;
-                    }
-                )?)?
                 Self { $( $field: $crate::table::Field::replaced(&self.$field, &base.$field), )* $( $flat: self.$flat.over(&base.$flat), )? }
             }
         }
@@ -1363,21 +1254,8 @@ pub trait Word: Copy {
 /// `words! { /// Doc. Role: "role", "roles" { Leader = "leader", … } }`
 ///
 /// `words! { for Mode: "mode", "modes" { Enforce = "enforce", … } }`
-///
-/// A new enum has `#[non_exhaustive]` after its name. A released one takes new words in a section after its list, each with
-/// the released word that older programs see in its place:
-///
-/// `/// Doc. later AnyRole { Standby = "standby" as Replica }`
-///
-/// `AnyRole` then has all words, and the one that is written is `AnyRole::of(role.value, role.key)`.
 macro_rules! words {
-    (
-        for $name:ty : $noun:literal, $plural:literal { $( $variant:ident = $word:literal ),* $(,)? }
-        $(
-            $(#[doc = $doc:literal])*
-            later $later:ident { $( $new:ident = $new_word:literal as $nearest:ident ),* $(,)? }
-        )?
-    ) => {
+    (for $name:ty : $noun:literal, $plural:literal { $( $variant:ident = $word:literal ),* $(,)? }) => {
         impl $crate::table::Word for $name {
             const WORDS: &'static [&'static str] = &[$($word),*];
 
@@ -1388,21 +1266,14 @@ macro_rules! words {
 
         impl $crate::table::Lower for $name {
             fn ty() -> $crate::table::FieldType {
-                $crate::table::FieldType::Words(&[$($word,)* $($($new_word,)*)?])
+                $crate::table::FieldType::Words(&[$($word),*])
             }
             fn lower(node: &$crate::yaml::Node, cx: &mut $crate::table::Cx<'_>) -> Option<Self> {
-                let all = [$($word,)* $($($new_word,)*)?];
                 let text = $crate::units::text(node, &Self::ty(), cx)?;
                 match &*text {
                     $( $word => Some(cx.public(node, Self::$variant)), )*
-                    $($(
-                        $new_word => {
-                            cx.later_word = all.iter().position(|word| *word == $new_word)?;
-                            Some(cx.public(node, Self::$nearest))
-                        }
-                    )*)?
                     other => {
-                        let diagnostic = $crate::suggest::unknown_word(other, node.span, $noun, $plural, &all);
+                        let diagnostic = $crate::suggest::unknown_word(other, node.span, $noun, $plural, &[$($word),*]);
                         cx.out.push(diagnostic);
                         None
                     }
@@ -1412,63 +1283,21 @@ macro_rules! words {
                 $crate::table::ShownValue::Text($crate::table::Word::word(*self).to_owned())
             }
         }
-
-        $crate::table::words! {
-            @successor $name { $( $variant = $word ),* }
-            $( $(#[doc = $doc])* $later { $( $new = $new_word as $nearest ),* } )?
-        }
-    };
-    (@successor $name:ty { $($released:tt)* }) => {};
-    (
-        @successor $name:ty { $( $variant:ident = $word:literal ),* }
-        $(#[doc = $doc:literal])* $later:ident { $( $new:ident = $new_word:literal as $nearest:ident ),* }
-    ) => {
-        $(#[doc = $doc])*
-        #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-        #[non_exhaustive]
-        pub enum $later {
-            $( #[doc = concat!("`", $word, "`")] $variant, )*
-            $( #[doc = concat!("`", $new_word, "`")] $new, )*
-        }
-
-        impl $later {
-            /// The word that is written, given the value and the `key` of its [`Sp`](crate::Sp).
-            #[must_use]
-            pub fn of(value: $name, key: $crate::Span) -> Self {
-                let all = [$( Self::$variant, )* $( Self::$new, )*];
-                let written = key.later_word().and_then(|index| all.get(index).copied());
-                written.filter(|word| word.released() == value).unwrap_or(match value {
-                    $( <$name>::$variant => Self::$variant, )*
-                })
-            }
-
-            /// The nearest word of the released enum.
-            #[must_use]
-            #[allow(clippy::match_same_arms, reason = "several words can have the same")]
-            pub const fn released(self) -> $name {
-                match self {
-                    $( Self::$variant => <$name>::$variant, )*
-                    $( Self::$new => <$name>::$nearest, )*
-                }
-            }
-        }
     };
     (
         $(#[doc = $doc:literal])*
-        $name:ident $(#[$attribute:meta])? : $noun:literal, $plural:literal {
+        $name:ident : $noun:literal, $plural:literal {
             $( $(#[doc = $word_doc:literal])* $variant:ident = $word:literal ),* $(,)?
         }
-        $($later:tt)*
     ) => {
         $(#[doc = $doc])*
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-        $(#[$attribute])?
         pub enum $name {
             $( $(#[doc = $word_doc])* #[doc = concat!("`", $word, "`")] $variant, )*
         }
 
-        $crate::table::words! { for $name: $noun, $plural { $( $variant = $word ),* } $($later)* }
+        $crate::table::words! { for $name: $noun, $plural { $( $variant = $word ),* } }
     };
 }
 
-pub(crate) use {config_fallback, config_first, config_if, config_key, config_option, object, words};
+pub(crate) use {config_fallback, config_key, config_option, object, words};

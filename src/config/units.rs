@@ -8,7 +8,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub use bellwether_route::HashKey as RequestKey;
+use bellwether_route::address_set::canonical;
 use bellwether_route::{HashKey, HashKeyError};
 use http::Method;
 pub use http::{HeaderName, Method as MethodName};
@@ -999,20 +999,28 @@ fn parse_host(host: &str) -> Result<Option<ConfigHost>, String> {
     Ok(Some(ConfigHost::Name(host.to_ascii_lowercase())))
 }
 
-/// A range of addresses.
+/// A block of addresses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Cidr(pub ipnet::IpNet);
 
 impl Cidr {
     /// The block, as IPv4 if it consists of IPv4-mapped addresses.
-    #[doc(hidden)]
     #[must_use]
     pub fn canonical(block: ipnet::IpNet) -> Self {
-        Self(bellwether_route::address_set::canonical(block))
+        Self(canonical(block))
     }
 }
 
-impl Lower for Cidr {
+/// An item of a list of addresses.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub enum AddressItem {
+    /// An address or a block.
+    Block(ipnet::IpNet),
+    /// `${file:PATH}`, which stands for whatever that file lists at any moment.
+    File(std::path::PathBuf),
+}
+
+impl Lower for AddressItem {
     fn ty() -> FieldType {
         text_type("address block", "", "10.0.0.0/8")
     }
@@ -1022,7 +1030,7 @@ impl Lower for Cidr {
     fn lower(node: &Node, cx: &mut Cx<'_>) -> Option<Self> {
         let text = text(node, &Self::ty(), cx)?;
         if let Ok(ip) = text.parse::<IpAddr>() {
-            return Some(cx.public(node, Self::canonical(ip.into())));
+            return Some(cx.public(node, Self::Block(canonical(ip.into()))));
         }
         match text.parse::<ipnet::IpNet>() {
             Ok(net) => {
@@ -1034,7 +1042,7 @@ impl Lower for Cidr {
                         ),
                     );
                 }
-                Some(cx.public(node, Self::canonical(net.trunc())))
+                Some(cx.public(node, Self::Block(canonical(net.trunc()))))
             }
             Err(_) => {
                 let label = match text.split_once('/') {
@@ -1055,7 +1063,10 @@ impl Lower for Cidr {
         }
     }
     fn show(&self) -> ShownValue {
-        ShownValue::Text(self.0.to_string())
+        ShownValue::Text(match self {
+            Self::Block(block) => block.to_string(),
+            Self::File(path) => format!("${{file:{}}}", path.display()),
+        })
     }
 }
 

@@ -80,7 +80,6 @@ pub struct Ticket {
 
 /// How the wait of a request has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum WaitEnd {
     /// The response has begun.
     Answered,

@@ -36,7 +36,6 @@ impl Flow {
 
 /// Slots in use by a flow's operation, by its caller, and in all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Held {
     /// Slots of the operation, for all callers.
     pub operation: u32,

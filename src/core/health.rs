@@ -60,8 +60,6 @@ impl HealthSettings {
 pub enum Initial {
     /// In service.
     Up,
-    /// Out of service, with as many passes needed as after a failure.
-    Down,
     /// Out of service until the first check passes.
     Checking,
 }
@@ -115,8 +113,6 @@ pub enum HealthChange {
     Up,
     /// The endpoint is unhealthy now.
     Down(CheckFailure),
-    /// Never returned: keeping the last endpoint would give it all requests, which panic spreads.
-    Protected,
 }
 
 /// Results of the checks of one endpoint; survives reloads.
@@ -147,7 +143,6 @@ impl Checks {
         Self {
             verdict: match initial {
                 Initial::Up => HealthVerdict::Unknown,
-                Initial::Down => HealthVerdict::Down,
                 Initial::Checking => HealthVerdict::Pending,
             },
             row: 0,
@@ -280,6 +275,12 @@ mod tests {
         checks
     }
 
+    fn down() -> Checks {
+        let mut checks = Checks::new(Initial::Up);
+        run(&mut checks, &[FAIL], Others::Available);
+        checks
+    }
+
     fn run(checks: &mut Checks, results: &[CheckResult], others: Others) -> Vec<HealthChange> {
         results
             .iter()
@@ -289,7 +290,7 @@ mod tests {
 
     #[test]
     fn scenario_19_alternating_results_never_flip() {
-        for mut checks in [up(), Checks::new(Initial::Down)] {
+        for mut checks in [up(), down()] {
             let before = checks.verdict();
             let alternating = [PASS, FAIL].repeat(50);
             assert_eq!(run(&mut checks, &alternating, Others::Available), []);
@@ -342,7 +343,7 @@ mod tests {
                 [HealthChange::Down(CheckFailure::Refused)]
             );
         }
-        let mut checks = Checks::new(Initial::Down);
+        let mut checks = down();
         assert_eq!(run(&mut checks, &[PASS], Others::Available), []);
         assert_eq!(run(&mut checks, &[PASS], Others::Available), [HealthChange::Up]);
         assert_eq!(Initial::beside(Others::None), Initial::Up);
@@ -428,7 +429,6 @@ mod tests {
                 match checks.apply(&settings, result, Others::Available) {
                     Some(HealthChange::Up) => prop_assert_eq!(passes, rise),
                     Some(HealthChange::Down(_)) => prop_assert_eq!(failures, fall),
-                    Some(HealthChange::Protected) => prop_assert!(false, "there are others"),
                     None => {}
                 }
             }

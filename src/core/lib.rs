@@ -36,14 +36,11 @@ pub mod blame;
 pub mod breaker;
 pub mod buckets;
 pub mod budget;
-#[doc(hidden)]
 pub mod bulkhead;
 pub mod copies;
 pub mod deadline;
-#[doc(hidden)]
 pub mod egress;
 pub mod ejection;
-#[doc(hidden)]
 pub mod fair;
 pub mod flow;
 pub mod group;
@@ -66,7 +63,7 @@ pub mod pages;
 pub mod panic;
 pub mod phi;
 pub mod pick;
-mod queue;
+pub mod queue;
 pub mod rate;
 pub mod reason;
 pub mod recent;

@@ -11,7 +11,6 @@
 //!
 //! Invariant: the number of places never exceeds the limit they were granted under.
 
-pub use crate::queue::{Queue, STANDING, TARGET, Ticket, wait_until};
 use crate::sync::{AtomicU32, Ordering};
 
 /// Number of places in use, shared by all threads.

@@ -9,8 +9,8 @@
 //! Invariant: at most `capacity` requests wait over all classes; the request that is woken is the one that
 //! [`Line::next`] returns for as long as none joins or leaves.
 
-use crate::limit::{Queue, Ticket};
 use crate::moment::Moment;
+use crate::queue::{Queue, Ticket};
 use crate::shed::Priority;
 use crate::sync::{AtomicU32, Ordering, fence};
 
@@ -167,7 +167,6 @@ impl<T> Line<T> {
     }
 
     /// Like [`Line::next`], but within a class the lowest [rank](crate::fair::Shares::rank) goes first.
-    #[doc(hidden)]
     pub fn next_by(
         &mut self,
         now: Moment,
@@ -182,7 +181,6 @@ impl<T> Line<T> {
     }
 
     /// Makes room in a full line for `newcomer`, by removing a request of its class that has a higher rank.
-    #[doc(hidden)]
     pub fn displace(&mut self, class: Priority, newcomer: &T, rank: impl Fn(&T) -> Option<u32>) -> Option<T> {
         let rank = |handle: &T| rank(handle).unwrap_or(u32::MAX);
         self.classes[class as usize].remove_highest(rank(newcomer), rank)

@@ -82,12 +82,6 @@ pub trait Candidates {
         None
     }
 
-    /// True if only a request that can be repeated elsewhere should probe the member at `now`.
-    fn awaits_read(&self, index: usize, now: Moment) -> bool {
-        let _ = (index, now);
-        false
-    }
-
     /// True if the member's latest attempts have failed, a moment ago.
     fn is_failing(&self, index: usize, now: Moment) -> bool {
         let _ = (index, now);
@@ -431,7 +425,6 @@ impl<C: Candidates> Serving<'_, C> {
             candidates.takes_part(*index)
                 && candidates.availability(*index).awaits_probe()
                 && !candidates.is_tried(*index)
-                && (self.wish.probing == Probing::Freely || !candidates.awaits_read(*index, now))
         };
         let count = candidates.count();
         // Usually no member waits, and no die is rolled.

@@ -599,7 +599,6 @@ impl<'p> RetryState<'p> {
     /// True if a request whose connection has just broken must stay away from the last of the `others` endpoints that it could
     /// go to, should its own turn out to be gone. A restart looks just like a crash, so only a request that was alone at its
     /// endpoint, and that is unlike what the cluster has been serving, is suspected.
-    #[doc(hidden)]
     #[must_use]
     pub fn may_spread_crash(
         &self,

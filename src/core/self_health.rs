@@ -20,8 +20,6 @@ pub struct SelfMeasurements {
     pub lag: Duration,
     /// Share of the time in which the kernel withheld the CPU, 0.0 to 1.0.
     pub throttled: f64,
-    /// Without effect: an outage of other services says nothing about this process.
-    pub failing_clusters: u32,
     /// State of the memory.
     pub memory: MemoryState,
 }
@@ -127,15 +125,6 @@ mod tests {
             score = score.after(&SelfMeasurements::default());
         }
         assert_eq!(score, Score::WELL);
-    }
-
-    #[test]
-    fn one_cluster_that_fails_is_not_our_fault() {
-        let signs = SelfMeasurements {
-            failing_clusters: 2,
-            ..SelfMeasurements::default()
-        };
-        assert_eq!(Score::WELL.after(&signs), Score::WELL);
     }
 
     #[test]

@@ -7,7 +7,6 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A key that displaces an automatic rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Key {
     /// `retry.backoff.base`: the first retry waits too.
     Backoff,

@@ -213,9 +213,3 @@ pub async fn run(settings: FixedSettings, resolver: Arc<Resolver>, task: Task) {
         }
     }
 }
-
-/// Settings that resolve a name again when its TTL ends.
-#[deprecated = "use `KeepSettings::new`"]
-pub const fn keep_defaults() -> keep::KeepSettings {
-    keep::KeepSettings::new(keep::QueryInterval::Ttl)
-}

@@ -117,7 +117,6 @@ impl Headers {
     }
 
     /// A copy to which some lines can be added without a further allocation.
-    #[doc(hidden)]
     #[must_use]
     pub fn clone_with_room(&self, lines: usize, bytes: usize) -> Self {
         let mut copy = Self::with_capacity(self.places.len() + lines, self.text.len() + bytes);

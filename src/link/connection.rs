@@ -77,7 +77,6 @@ impl Link {
     }
 
     /// The same with a report of its traffic. The next one is due after `wait_seconds` at the latest.
-    #[doc(hidden)]
     pub async fn keep_identity_and_report(&mut self, traffic: Option<TrafficReport>, wait_seconds: u64) {
         let polling = async {
             let mut poll = Poll {

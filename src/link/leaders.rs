@@ -13,7 +13,6 @@ use serde::{Deserialize, Serialize};
 /// The directory's entry for a Service with a leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct ServiceLeaders {
     /// By the port of the Service.
     pub ports: BTreeMap<u16, KnownLeader>,
@@ -24,7 +23,6 @@ pub struct ServiceLeaders {
 /// A pod that leads, or that has led last.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct KnownLeader {
     /// Its name.
     pub pod: String,
@@ -54,7 +52,6 @@ impl KnownLeader {
 
 /// Of an operator, for all callers of a Service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Order {
     /// When it was given, in milliseconds since 1970 by the controller's clock. The highest one holds.
     pub id: u64,
@@ -86,7 +83,6 @@ impl Order {
 /// What an [`Order`] asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Action {
     /// Hold writes, and let open transactions finish.
     Pause,
@@ -104,7 +100,6 @@ pub enum Action {
 /// What a sidecar says about one of its clusters with a leader.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct GroupReport {
     /// `NAMESPACE/NAME`
     pub service: String,
@@ -125,7 +120,6 @@ pub struct GroupReport {
 /// The result of an [`Order`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Receipt {
     /// Its `id`.
     pub order: u64,

@@ -181,14 +181,3 @@ impl std::fmt::Debug for BodyEncoder {
         f.write_str("BodyEncoder")
     }
 }
-
-/// Makes a strong `ETag` weak.
-#[deprecated = "the module `etag` keeps the tags of compressed responses strong"]
-pub fn weaken_etag(response: &mut Headers) {
-    if let Some(etag) = response.get(http::header::ETAG)
-        && !etag.as_bytes().starts_with(b"W/")
-        && let Ok(weak) = http::HeaderValue::from_bytes(&[b"W/", etag.as_bytes()].concat())
-    {
-        response.insert(http::header::ETAG, weak);
-    }
-}

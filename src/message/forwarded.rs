@@ -16,9 +16,9 @@
 
 use std::fmt::Write as _;
 use std::net::{IpAddr, Ipv6Addr};
-use std::sync::Arc;
 
 use bellwether_headers::{AsValue, HeaderFlags, Headers, ValueRef};
+use bellwether_route::addresses::AddressFile;
 use http::header::{self, HeaderName, HeaderValue};
 use ipnet::IpNet;
 use prefix_trie::joint::JointPrefixSet;
@@ -38,25 +38,16 @@ pub enum Trust {
     Untrusted,
 }
 
-/// Addresses of trusted proxies that can change at any time, such as those in a file.
-#[doc(hidden)]
-pub trait ChangingProxies: std::fmt::Debug + Send + Sync {
-    /// True if the address is among them now.
-    fn contains(&self, address: IpAddr) -> bool;
-}
-
 #[derive(Clone, Debug, Default)]
 struct NetworkSet {
     fixed: JointPrefixSet<IpNet>,
-    changing: Vec<Arc<dyn ChangingProxies>>,
+    files: Vec<AddressFile>,
 }
 
 /// `==` of prefix-trie 0.8.4 stops at the end of the shorter set.
 impl PartialEq for NetworkSet {
     fn eq(&self, other: &Self) -> bool {
-        let identity = |proxies: &Arc<dyn ChangingProxies>| Arc::as_ptr(proxies).addr();
-        self.fixed.iter().eq(other.fixed.iter())
-            && (self.changing.iter().map(identity)).eq(other.changing.iter().map(identity))
+        self.fixed.iter().eq(other.fixed.iter()) && self.files == other.files
     }
 }
 
@@ -142,7 +133,7 @@ impl TrustedProxies {
     pub fn new(networks: impl IntoIterator<Item = IpNet>) -> Self {
         let networks = NetworkSet {
             fixed: networks.into_iter().map(|network| network.trunc()).collect(),
-            changing: Vec::new(),
+            files: Vec::new(),
         };
         Self {
             networks: (!networks.fixed.is_empty()).then(|| Box::new(networks)),
@@ -153,10 +144,9 @@ impl TrustedProxies {
     }
 
     /// Also trusts these proxies.
-    #[doc(hidden)]
     #[must_use]
-    pub fn with_changing(mut self, proxies: Arc<dyn ChangingProxies>) -> Self {
-        self.networks.get_or_insert_default().changing.push(proxies);
+    pub fn with_file(mut self, file: AddressFile) -> Self {
+        self.networks.get_or_insert_default().files.push(file);
         self
     }
 
@@ -219,7 +209,7 @@ impl TrustedProxies {
         let ip = ip.to_canonical();
         self.networks.as_ref().is_some_and(|networks| {
             networks.fixed.get_spm(&ip.into()).is_some()
-                || networks.changing.iter().any(|proxies| proxies.contains(ip))
+                || networks.files.iter().any(|file| file.contains(ip))
         })
     }
 

@@ -139,7 +139,6 @@ impl IssuerKeys {
     }
 
     /// Puts other keys in force for everybody who refers to this set.
-    #[doc(hidden)]
     pub fn replace(&self, other: &Self) {
         // Ordering: Release, so that whoever finds the new keys also finds the mark.
         self.was_replaced.store(true, Ordering::Release);
@@ -147,7 +146,6 @@ impl IssuerKeys {
     }
 
     /// True if a token that this set has verified may no longer be valid.
-    #[doc(hidden)]
     pub fn was_replaced(&self) -> bool {
         self.was_replaced.load(Ordering::Acquire)
     }

@@ -287,7 +287,6 @@ pub(super) fn push_escape(out: &mut String, byte: u8) {
 }
 
 /// The normalised path that names a file or folder below a root.
-#[doc(hidden)]
 #[must_use]
 pub fn of_file_name(name: &str) -> String {
     let mut path = String::with_capacity(name.len() + 1);
@@ -381,12 +380,6 @@ fn hides_dots(segment: &str) -> bool {
         .fold(twice, |text, (escape, plain)| text.replace(escape, plain))
         .split('/')
         .any(is_dots)
-}
-
-/// A path with doubled slashes, and then its other readings.
-#[deprecated = "use `readings::of`"]
-pub fn readings(doubled: &str) -> impl Iterator<Item = Cow<'_, str>> {
-    std::iter::once(Cow::Borrowed(doubled)).chain(crate::readings::of(doubled).into_iter().map(Cow::Owned))
 }
 
 #[cfg(test)]

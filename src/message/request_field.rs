@@ -12,7 +12,6 @@ use super::rewrite::append_query;
 
 /// Field of a template in a route.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RequestField {
     /// Method of the request.
     Method,

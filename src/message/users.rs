@@ -160,7 +160,6 @@ impl UserFile {
 
     /// Puts the users of these files in force for everybody who refers to this one. Of two lines for a user, the later counts. No
     /// password may have been verified with those files, because they remember results under another key.
-    #[doc(hidden)]
     pub fn replace(&self, files: &[&Self]) {
         let users = files.iter().flat_map(|file| file.current.load().by_name.clone());
         self.current
@@ -168,7 +167,6 @@ impl UserFile {
     }
 
     /// True if the file has no user.
-    #[doc(hidden)]
     pub fn is_empty(&self) -> bool {
         self.current.load().by_name.is_empty()
     }

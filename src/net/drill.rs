@@ -28,7 +28,6 @@ const RECHECK: Duration = Duration::from_millis(50);
 
 /// The failure that a drill simulates.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum DrillFault {
     /// New connections are refused, and open ones are reset when they are next used.
     Fail,

@@ -75,7 +75,6 @@ impl Catalog {
     pub const QUERY: &str = include_str!("released.sql");
 
     /// Like [`Self::DEFINITIONS`], but without tables and views, which take most of the time in a large database.
-    #[doc(hidden)]
     #[must_use]
     pub fn functions_query() -> String {
         Self::DEFINITIONS.replacen("/* which */", "and false", 1)
@@ -88,7 +87,6 @@ impl Catalog {
     }
 
     /// The same with the result of [`Self::FINGERPRINT`], where only the extensions and languages for which `pins` is true keep data.
-    #[doc(hidden)]
     #[must_use]
     pub fn judging(rows: &[[&str; 4]], fingerprint: &str, pins: impl Fn(&str) -> bool) -> Self {
         let mut catalog = Self::default();
@@ -177,7 +175,6 @@ impl Catalog {
     }
 
     /// True if any of its functions may change a setting for the rest of a session.
-    #[doc(hidden)]
     #[must_use]
     pub fn changes_settings(&self) -> bool {
         self.names

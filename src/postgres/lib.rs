@@ -13,7 +13,6 @@ mod sql;
 pub mod startup;
 
 pub use catalog::Catalog;
-#[doc(hidden)]
 pub use pool::Affinity;
 pub use pool::{Grant, Pool, Wish};
 pub use report::Report;
@@ -21,6 +20,5 @@ pub use session::{
     Backend, Bond, Conditions, Demand, Greeting, Hindrance, Loss, News, Offer, Peer, Recall, Role, Session,
     Step,
 };
-#[doc(hidden)]
 pub use sql::Signal;
 pub use sql::{Obstacle, Verdict, judge};

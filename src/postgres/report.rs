@@ -118,7 +118,6 @@ impl Report {
     }
 
     /// Writes it as the error of one request.
-    #[doc(hidden)]
     pub fn write_error(&self, out: &mut BytesMut) {
         self.write(out, b'E', b"ERROR");
     }

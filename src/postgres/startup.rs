@@ -30,7 +30,6 @@ const AT_LOGIN_ONLY: [&str; 11] = [
 
 /// What a client begins with.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Opening {
     /// `SSLRequest`.
     Tls,

@@ -8,8 +8,9 @@ use std::time::Duration;
 
 use bellwether_core::fair::Flow;
 use bellwether_core::group::Operation;
-use bellwether_core::limit::{RequestClass, wait_until};
+use bellwether_core::limit::RequestClass;
 use bellwether_core::overload::Source;
+use bellwether_core::queue::wait_until;
 use bellwether_core::shed::{OverloadLevel, Priority};
 use bellwether_core::written::Key;
 use bellwether_core::{Deadline, Mode, Moment, Reason};
@@ -125,7 +126,7 @@ impl Admission<'_> {
         let wheel = &worker.tools.wheel;
         let since = wheel.now();
         let longest = cluster.settings.queue_timeout;
-        let until = match cluster.written().has(Key::QueueTimeout) {
+        let until = match cluster.settings.written.has(Key::QueueTimeout) {
             true => since.plus(deadline.left(since).map_or(longest, |left| left.min(longest))),
             false => wait_until(self.default_wait(), deadline, since),
         };

@@ -170,45 +170,6 @@ async fn read_more(body: &mut Incoming, read: &mut BytesMut) -> Result<bool, Rem
     Ok(true)
 }
 
-/// A [`Client`] whose errors are texts.
-#[deprecated = "use `Client`"]
-#[derive(Debug)]
-pub struct HttpClient(Client);
-
-#[allow(deprecated, reason = "its own methods")]
-impl HttpClient {
-    /// Starts HTTP/1.1 on an open connection. Requests should have a `Host`.
-    pub async fn new(io: Io) -> Result<Self, String> {
-        Client::new(io, "")
-            .await
-            .map(Self)
-            .map_err(|error| error.to_string())
-    }
-
-    /// Sends a request, and returns its response with the unread body.
-    pub async fn send(&mut self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, String> {
-        self.0.send(request).await.map_err(|error| error.to_string())
-    }
-
-    /// See [`Client::fetch`].
-    pub async fn fetch(
-        &mut self,
-        request: Request<Full<Bytes>>,
-        limit: usize,
-    ) -> Result<Response<Bytes>, String> {
-        self.0
-            .fetch(request, limit)
-            .await
-            .map_err(|error| error.to_string())
-    }
-}
-
-/// Reads a whole body. One of more than `limit` bytes is an error.
-#[deprecated = "use `ResponseBody::whole`"]
-pub async fn read_body(mut body: Incoming, limit: usize) -> Result<Bytes, String> {
-    whole(&mut body, limit).await.map_err(|error| error.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};

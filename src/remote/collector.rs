@@ -240,28 +240,3 @@ fn unavailable(detail: impl std::fmt::Display) -> ExportError {
         retry_after: None,
     }
 }
-
-/// URL of a collector.
-#[deprecated = "use `collector_url`"]
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct CollectorUrl {
-    /// Host and port.
-    pub address: bellwether_net::Address,
-    /// True for `grpc` and `grpcs`.
-    pub is_grpc: bool,
-    /// True for `https` and `grpcs`.
-    pub is_tls: bool,
-}
-
-#[allow(deprecated, reason = "its own methods")]
-impl CollectorUrl {
-    /// Parses like [`collector_url`].
-    pub fn parse(text: &str) -> Result<Self, &'static str> {
-        collector_url(text).map(|url| Self {
-            address: url.address(),
-            is_grpc: url.is_grpc,
-            is_tls: url.is_tls,
-        })
-    }
-}

@@ -61,7 +61,6 @@ pub struct RedisClient<'a> {
 
 /// What one Sentinel knows about a primary.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct SentinelView {
     pub primary: Address,
     /// Grows with each failover.

@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use prefix_trie::joint::JointPrefixMap;
 
 use super::MatchSettings;
-use super::live_addresses::{is_reference, referenced};
+use super::addresses::Addresses;
 use super::rows::{RouteSet, Union};
 
 #[derive(Debug)]
@@ -17,20 +17,20 @@ pub(super) struct Clients {
     by_network: JointPrefixMap<IpNet, RouteSet>,
     /// Routes without a condition on the address, and those with `files`.
     any: RouteSet,
-    /// The references to files of addresses, by the index of their route.
-    files: BTreeMap<usize, Vec<IpNet>>,
+    /// The files of addresses, by the index of their route.
+    files: BTreeMap<usize, Vec<Addresses>>,
 }
 
 impl Clients {
     /// None if no route has such a condition.
     pub(super) fn new(routes: &[MatchSettings]) -> Option<Self> {
         let mut by_network: BTreeMap<IpNet, Vec<usize>> = BTreeMap::new();
-        let mut files: BTreeMap<usize, Vec<IpNet>> = BTreeMap::new();
+        let mut files: BTreeMap<usize, Vec<Addresses>> = BTreeMap::new();
         for (index, route) in routes.iter().enumerate() {
-            for network in &route.client_ip {
-                match is_reference(network) {
-                    true => files.entry(index).or_default().push(*network),
-                    false => by_network.entry(network.trunc()).or_default().push(index),
+            for entry in &route.client_ip {
+                match entry {
+                    Addresses::File(_) => files.entry(index).or_default().push(entry.clone()),
+                    Addresses::Fixed(network) => by_network.entry(network.trunc()).or_default().push(index),
                 }
             }
         }
@@ -58,7 +58,7 @@ impl Clients {
     /// True if the condition holds for a route that [`Self::lookup`] has found.
     pub(super) fn confirms(&self, index: usize, client: IpAddr) -> bool {
         self.files.get(&index).is_none_or(|files| {
-            files.iter().any(|file| referenced(file, client)) || self.listing(client).contains(index)
+            files.iter().any(|file| file.contains(client)) || self.listing(client).contains(index)
         })
     }
 

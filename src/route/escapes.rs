@@ -142,7 +142,6 @@ fn of_bytes(first: u8, last: u8) -> Hir {
 
 /// Why an expression for paths cannot mean what it says.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum PathFlaw {
     /// No normalised path matches.
     #[error("this regex matches no path")]

@@ -11,17 +11,14 @@
 //! Paths are compared unchanged, so they must be normalised (dot segments, doubled slashes, needless escapes); the matched path
 //! must be the one that is forwarded.
 
-#[doc(hidden)]
 pub mod address_set;
-mod attached;
+pub mod addresses;
 mod case;
 mod clients;
 mod escapes;
 mod host;
 mod key;
 mod literals;
-#[doc(hidden)]
-pub mod live_addresses;
 mod loose_pattern;
 mod path;
 mod pattern;
@@ -94,7 +91,6 @@ pub struct RouteTable {
     clients: Option<Box<clients::Clients>>,
     prefilter: Option<Box<prefilter::Prefilter>>,
     reads_scheme: bool,
-    attached: attached::Attached,
 }
 
 /// Route that did not match, for `explain`.
@@ -116,15 +112,12 @@ impl RouteTable {
         Ok(Self::with_prefilter(routes, prefilter))
     }
 
-    /// This table with other conditions, made from some of its own.
+    /// A table of conditions that are made from some of those of another table.
     #[must_use]
-    pub fn with_routes(&self, routes: Vec<MatchSettings>) -> Self {
+    pub fn derived(routes: Vec<MatchSettings>) -> Self {
         // Without a prefilter the results are the same.
         let prefilter = prefilter::Prefilter::new(&routes).ok().flatten();
-        Self {
-            attached: self.attached.clone(),
-            ..Self::with_prefilter(routes, prefilter)
-        }
+        Self::with_prefilter(routes, prefilter)
     }
 
     fn with_prefilter(routes: Vec<MatchSettings>, prefilter: Option<prefilter::Prefilter>) -> Self {
@@ -135,7 +128,6 @@ impl RouteTable {
             prefilter: prefilter.map(Box::new),
             reads_scheme: routes.iter().any(|route| route.is_https.is_some()),
             settings: routes.into_boxed_slice(),
-            attached: attached::Attached::default(),
         }
     }
 

@@ -10,8 +10,8 @@ use bellwether_core::spiffe::IdPattern;
 use bellwether_headers::spelling::is_alike;
 use bellwether_headers::{ValueRef, cookie};
 use http::{HeaderName, Method, header};
-use ipnet::IpNet;
 
+use super::addresses::Addresses;
 use super::key::query_values_where;
 use super::whole::WholeHeader;
 use super::{ConnectionFacts, HostPattern, PathMatch, Pattern, RequestView};
@@ -32,7 +32,7 @@ pub struct MatchSettings {
     /// Service of a gRPC call.
     pub grpc: Option<GrpcMatch>,
     /// Networks, one of which must contain the client.
-    pub client_ip: Vec<IpNet>,
+    pub client_ip: Vec<Addresses>,
     /// Scheme that the client must have used: `https` or not.
     pub is_https: Option<bool>,
     /// Conditions for the peer and the port; none if there are neither.
@@ -230,11 +230,7 @@ impl MatchSettings {
                 format!("port is {found}, not {}", wanted.join(" or "))
             }
             Mismatch::ClientIp => {
-                let networks: Vec<String> = self
-                    .client_ip
-                    .iter()
-                    .map(crate::live_addresses::describe)
-                    .collect();
+                let networks: Vec<String> = self.client_ip.iter().map(ToString::to_string).collect();
                 format!(
                     "client_ip is {}, not in {}",
                     view.client_ip,
@@ -379,11 +375,7 @@ impl MatchSettings {
     /// True if the condition on the client's address holds.
     #[inline]
     pub fn client_ip_matches(&self, client: IpAddr) -> bool {
-        self.client_ip.is_empty()
-            || self
-                .client_ip
-                .iter()
-                .any(|entry| crate::live_addresses::covers(entry, client))
+        self.client_ip.is_empty() || self.client_ip.iter().any(|entry| entry.contains(client))
     }
 }
 

@@ -12,7 +12,6 @@ use super::{PathMatch, Pattern};
 
 /// A request's path, as a condition spells it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Respelling {
     /// The path in the spelling of the condition.
     pub path: String,

@@ -71,7 +71,10 @@ fn settings() -> impl Strategy<Value = MatchSettings> {
                 headers,
                 query,
                 grpc,
-                client_ip: networks.iter().map(|network| network.parse().unwrap()).collect(),
+                client_ip: networks
+                    .iter()
+                    .map(|network| crate::addresses::Addresses::Fixed(network.parse().unwrap()))
+                    .collect(),
                 is_https: None,
                 connection: None,
                 is_guard,

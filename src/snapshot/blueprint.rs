@@ -15,12 +15,12 @@ use super::registry::StateStore;
 use super::unchanged::{Unchanged as _, compare};
 use bellwether_cluster::active_breaker::{ActiveBreaker, BreakerSpec};
 use bellwether_cluster::group::Leadership;
-use bellwether_cluster::{Cluster, ClusterOptions, ClusterSettings, Endpoint, EndpointState};
+use bellwether_cluster::{Cluster, ClusterSettings, Endpoint, EndpointState};
 use bellwether_discovery::DiscoveredEndpoint;
 use bellwether_net::tls::ClientTls;
 use bellwether_net::{Address, SocketAddress};
 
-/// All properties of a cluster except its members and its options.
+/// All properties of a cluster except its members.
 #[derive(Debug, Clone)]
 pub struct Blueprint {
     /// Name of the cluster.
@@ -61,25 +61,9 @@ impl Blueprint {
     /// Builds a cluster with these members. A new endpoint joins at `now` and gets a growing share of the traffic. When
     /// the proxy itself has just started, new endpoints get their full share, because there are no others to take it.
     ///
-    /// Returns `running` if the new cluster would be the same, and otherwise gives the new one its options.
+    /// Returns `running` if the new cluster would be the same.
     pub fn assemble(
         &self,
-        members: &[DiscoveredEndpoint],
-        running: Option<&Arc<Cluster>>,
-        registry: &StateStore,
-        now: Moment,
-        at_start: bool,
-    ) -> Arc<Cluster> {
-        let options = running
-            .map(|running| running.shared_options())
-            .unwrap_or_default();
-        self.assemble_with(options, members, running, registry, now, at_start)
-    }
-
-    /// Like [`Blueprint::assemble`], with these options.
-    pub fn assemble_with(
-        &self,
-        options: Arc<ClusterOptions>,
         members: &[DiscoveredEndpoint],
         running: Option<&Arc<Cluster>>,
         registry: &StateStore,
@@ -93,13 +77,11 @@ impl Blueprint {
             .collect();
         match running {
             Some(running)
-                if self.is_unchanged(&Self::of(running))
-                    && *options == *running.options()
-                    && endpoints.is_unchanged(&running.endpoints) =>
+                if self.is_unchanged(&Self::of(running)) && endpoints.is_unchanged(&running.endpoints) =>
             {
                 Arc::clone(running)
             }
-            _ => Arc::new(self.with_endpoints(endpoints, registry).with_options(options)),
+            _ => Arc::new(self.with_endpoints(endpoints, registry)),
         }
     }
 
@@ -252,14 +234,7 @@ impl Snapshot {
     ) -> Option<Arc<Cluster>> {
         let cluster = self.clusters.get_mut(self.cluster_ids.get(cluster)?.0 as usize)?;
         registry.remember_members(&cluster.name, members);
-        let next = Blueprint::of(cluster).assemble_with(
-            cluster.shared_options(),
-            members,
-            None,
-            registry,
-            now,
-            false,
-        );
+        let next = Blueprint::of(cluster).assemble(members, None, registry, now, false);
         Some(std::mem::replace(cluster, next))
     }
 }

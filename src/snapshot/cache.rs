@@ -57,10 +57,9 @@ impl RouteCache {
 
 impl Route {
     /// The route's cache settings, if it has a cache.
-    #[doc(hidden)]
     #[inline]
     pub fn cache(&self) -> Option<&CacheRules> {
-        self.options()?.cache.as_deref()
+        self.edge.as_ref()?.cache.as_deref()
     }
 }
 

@@ -161,13 +161,13 @@ fn refusing(set: &[Rule], view: &RequestView<'_>, sent: &str) -> Option<usize> {
 
 impl Listener {
     fn caller_rules(&self) -> impl Iterator<Item = (&String, &Vec<Rule>)> {
-        self.options().caller_rules.iter().flat_map(|rules| &rules.0)
+        self.caller_rules.iter().flat_map(|rules| &rules.0)
     }
 
     /// True if the listener has `caller_rules`.
     #[inline]
     pub fn has_caller_rules(&self) -> bool {
-        self.capture.is_some() && self.options().caller_rules.is_some()
+        self.capture.is_some() && self.caller_rules.is_some()
     }
 
     /// A rule that refuses this caller some request. Nothing of such a caller may pass unread.

@@ -50,6 +50,8 @@ pub struct Capture {
     pub endpoint_metrics: Arc<EndpointMetrics>,
     /// Locked once per connection and snapshot.
     pub destinations: Mutex<HashMap<(SocketAddr, Sidecar), Arc<Cluster>>>,
+    /// What has been learned about the destinations, which outlives the snapshot.
+    pub states: Arc<super::DestinationStates>,
 }
 
 /// The way to the original destination of one connection.
@@ -94,7 +96,7 @@ impl Capture {
                 route: self.unrouted.as_ref().map(|_| Arc::clone(route)),
             },
             None => Called {
-                cluster: self.known_cluster((destination, sidecar), snapshot),
+                cluster: self.known_cluster((destination, sidecar)),
                 route: self.unrouted.clone(),
             },
         };
@@ -104,21 +106,17 @@ impl Capture {
         })
     }
 
-    fn known_cluster(&self, key: (SocketAddr, Sidecar), snapshot: &Snapshot) -> Arc<Cluster> {
+    fn known_cluster(&self, key: (SocketAddr, Sidecar)) -> Arc<Cluster> {
         let mut known = self.destinations.lock();
         if known.len() >= MAX_DESTINATIONS && !known.contains_key(&key) {
             // Open connections keep their clusters; new ones only lose the idle connections of the pools.
             known.clear();
         }
         let entry = known.entry(key);
-        Arc::clone(
-            entry.or_insert_with_key(|(destination, sidecar)| self.cluster(*destination, sidecar, snapshot)),
-        )
+        Arc::clone(entry.or_insert_with_key(|(destination, sidecar)| self.cluster(*destination, sidecar)))
     }
 
-    fn cluster(&self, destination: SocketAddr, sidecar: &Sidecar, snapshot: &Snapshot) -> Arc<Cluster> {
-        let mut listeners = snapshot.listeners.iter();
-        let kept = listeners.find_map(|listener| listener.options().destination_clusters.as_ref());
+    fn cluster(&self, destination: SocketAddr, sidecar: &Sidecar) -> Arc<Cluster> {
         let mut labels = BTreeMap::new();
         sidecar.label(&mut labels);
         let label: Arc<str> = destination.to_string().into();
@@ -143,7 +141,7 @@ impl Capture {
             state: Arc::new(EndpointState::new(Moment::ZERO)),
             metrics: Arc::clone(&self.endpoint_metrics),
         };
-        let cluster = Cluster {
+        Arc::new(Cluster {
             name: PASSED.into(),
             settings: Arc::clone(&self.settings),
             tls: None,
@@ -151,11 +149,10 @@ impl Capture {
             endpoints: [endpoint].into(),
             balancer,
             budget: None,
-            state: kept.map(|kept| kept.state(destination)).unwrap_or_default(),
+            state: self.states.of(destination),
             guards: Arc::default(),
             leadership: None,
             metrics: Arc::clone(&self.cluster_metrics),
-        };
-        Arc::new(cluster.with_options(kept.map(|kept| Arc::clone(&kept.options)).unwrap_or_default()))
+        })
     }
 }

@@ -7,7 +7,7 @@
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -15,6 +15,7 @@ use tokio::sync::watch;
 use super::mesh::OwnPod;
 use super::{Direction, Listener};
 use bellwether_discovery::kubernetes::ServiceDirectory;
+use bellwether_route::RouteTable;
 use bellwether_route::{HostPattern, MatchSettings};
 
 /// Number of copies at which all are forgotten. Open connections keep theirs.
@@ -141,7 +142,7 @@ impl Listener {
 
     /// `match.service` of the route at this index of the table.
     pub fn services_at(&self, index: usize) -> &[String] {
-        let routes = self.options().destinations.as_deref();
+        let routes = self.destinations.as_deref();
         routes
             .and_then(|routes| routes.services.get(index))
             .map_or(&[], Vec::as_slice)
@@ -150,7 +151,7 @@ impl Listener {
     /// Follows the Services of this pod from now on; none if no rule depends on them.
     pub fn own_services(&self) -> Option<OwnServices> {
         let state = &self.inbound_mesh()?.state;
-        self.options().destinations.as_deref()?;
+        self.destinations.as_deref()?;
         Some(OwnServices(
             state.directory.subscribe(),
             state.own_pod.subscribe(),
@@ -202,7 +203,7 @@ impl Listener {
     }
 
     fn copy_for(self: &Arc<Self>, find: impl FnOnce(&DestinationRoutes) -> Option<Destination>) -> Arc<Self> {
-        let Some(routes) = self.options().destinations.as_deref() else {
+        let Some(routes) = self.destinations.as_deref() else {
             return Arc::clone(self);
         };
         let destination = find(routes).unwrap_or(Destination::Other);
@@ -225,16 +226,9 @@ impl Listener {
             ))
         };
         let (kept, conditions): (Vec<usize>, _) = (0..self.table.len()).filter_map(settle).unzip();
-        let mut options = self.options().clone();
-        options.destinations = None;
         Self {
-            table: self.table.with_routes(conditions),
+            table: RouteTable::derived(conditions),
             routes: kept.iter().map(|index| self.routes[*index]).collect(),
-            loose_guards: self
-                .loose_guards
-                .iter()
-                .filter_map(|guard| kept.binary_search(guard).ok())
-                .collect(),
             // Only an inbound listener has these, and it keeps all its routes.
             passed: self.passed.clone(),
             // Not possible beside `original_destination`.
@@ -249,8 +243,17 @@ impl Listener {
             tls: self.tls.clone(),
             trusted: self.trusted.clone(),
             metrics: Arc::clone(&self.metrics),
+            postgres: self.postgres.clone(),
+            captured_postgres: self.captured_postgres.clone(),
+            caller_rules: self.caller_rules.clone(),
+            egress: self.egress.clone(),
+            rules_below: self.rules_below.clone(),
+            destinations: None,
+            restricted_spellings: self.restricted_spellings.clone(),
+            served_folders: self.served_folders.clone(),
+            accept_from: self.accept_from.clone(),
+            without_routes: OnceLock::new(),
             ..*self
         }
-        .with_options(options)
     }
 }

@@ -1,6 +1,7 @@
-//! Settings of a route for clients at the edge. They are behind one pointer, so that other routes skip them at once.
+//! Settings of a route that add a step or some state to its requests, such as access rules, files and the cache. They are behind
+//! one pointer, so that other routes skip them at once.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,17 +10,22 @@ use bellwether_core::spiffe::IdPattern;
 use http::{HeaderName, HeaderValue, Uri};
 use ipnet::IpNet;
 
+use super::cache::CacheRules;
+use super::files::{BufferSpace, FileRules};
 use bellwether_message::claims::{ClaimName, ClaimRule};
 use bellwether_message::compression::CompressionRules;
 use bellwether_message::cors::CorsRules;
+use bellwether_message::edits::HeaderEdits;
 use bellwether_message::jwt::{Audiences, BearerToken, IssuerKeys};
+use bellwether_message::request_field::RequestField;
 use bellwether_message::sign_in::SignInPage;
 use bellwether_message::users::UserFile;
 use bellwether_remote::jwks::JwksSource;
-use bellwether_route::live_addresses::{covers, is_reference, referenced};
+use bellwether_route::addresses::Addresses;
 
 /// Edge settings of a route.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "independent settings")]
 pub struct EdgeRules {
     /// Ways into the route, of which one is enough; none if the route is open.
     pub allow: Option<Arc<[AccessRule]>>,
@@ -37,13 +43,25 @@ pub struct EdgeRules {
     pub is_sticky: bool,
     /// True on the route to a login service. That decides for this proxy, so it is no further hop for proxy authentication.
     pub is_to_login_service: bool,
+    /// Folder that is asked before the action. Without a cluster, the action is a direct response that is never sent.
+    pub files: Option<Arc<FileRules>>,
+    /// Space for requests, if they are buffered.
+    pub request_buffer: Option<Arc<BufferSpace>>,
+    /// Space for responses, if they are buffered.
+    pub response_buffer: Option<Arc<BufferSpace>>,
+    /// Fields that the route's templates use.
+    pub fields: Vec<RequestField>,
+    /// Value of `rewrite.https_redirects`.
+    pub has_https_redirects: bool,
+    /// Value of `cache`.
+    pub cache: Option<Box<CacheRules>>,
 }
 
 impl EdgeRules {
     /// True if `allow` neither admits nor refuses this client by its address and certificate alone.
     pub fn asks_for_login(&self, client: IpAddr, peer: Option<&str>) -> bool {
         let entries = self.allow.as_deref().unwrap_or_default();
-        let first = entries.iter().find(|entry| entry.admits_indexed(client, peer));
+        let first = entries.iter().find(|entry| entry.admits_connection(client, peer));
         first.is_some_and(AccessRule::needs_request)
     }
 }
@@ -69,11 +87,6 @@ impl AccessRule {
         self.networks.admit(client) && self.admits_peer(peer)
     }
 
-    /// The same, and quicker for an entry whose networks are [indexed](AllowedNetworks::indexed).
-    pub fn admits_indexed(&self, client: IpAddr, peer: Option<&str>) -> bool {
-        self.networks.admit_indexed(client) && self.admits_peer(peer)
-    }
-
     fn admits_peer(&self, peer: Option<&str>) -> bool {
         self.peers
             .as_ref()
@@ -92,69 +105,79 @@ impl AccessRule {
     }
 }
 
-/// Networks from which clients may come; none for all. Those of a snapshot are [indexed](Self::indexed).
+/// Networks from which clients may come.
 #[derive(Debug, PartialEq)]
-pub struct AllowedNetworks(pub Option<Box<[IpNet]>>);
+pub enum AllowedNetworks {
+    /// Every client.
+    Any,
+    /// A short list, as it is written.
+    Short(Box<[Addresses]>),
+    /// A long list, prepared for binary search.
+    Long {
+        /// The entries that are files.
+        files: Box<[Addresses]>,
+        /// The others in ascending order, without those that lie within another.
+        blocks: Box<[IpNet]>,
+    },
+}
 
 impl AllowedNetworks {
     /// Length up to which a list stays as written, because reading it is as quick as a search.
     pub const SHORT: usize = 32;
 
-    /// Prepares a list for binary search: a long one is sorted, loses the networks that lie within others, and ends with a mark
-    /// that admits nobody. [`Self::listed`] leaves the mark out. References to files of addresses come first.
-    pub fn indexed(networks: impl IntoIterator<Item = IpNet>) -> Self {
-        let mut networks: Vec<_> = networks.into_iter().collect();
-        if networks.len() > Self::SHORT {
-            networks.sort_unstable_by_key(|network| {
-                (!is_reference(network), network.network(), network.prefix_len())
-            });
-            networks.dedup_by(|later, earlier| earlier.contains(&*later));
+    /// Admits the clients that one of these entries has.
+    pub fn new(entries: Vec<Addresses>) -> Self {
+        if entries.len() <= Self::SHORT {
+            return Self::Short(entries.into());
         }
-        if networks.len() > Self::SHORT {
-            networks.push(Self::mark(networks.len()));
+        let mut files = Vec::new();
+        let mut blocks = Vec::new();
+        for entry in entries {
+            match entry {
+                Addresses::Fixed(block) => blocks.push(block),
+                Addresses::File(_) if files.contains(&entry) => {}
+                Addresses::File(_) => files.push(entry),
+            }
         }
-        Self(Some(networks.into()))
-    }
-
-    /// Tells a sorted list from one that a program has built or extended, for which the released type has no field. No client has
-    /// this address, because those that are mapped count as IPv4.
-    fn mark(length: usize) -> IpNet {
-        IpAddr::from(Ipv4Addr::from_bits(length as u32).to_ipv6_mapped()).into()
-    }
-
-    /// The networks, if they are prepared for binary search.
-    fn sorted(&self) -> Option<&[IpNet]> {
-        let (last, networks) = self.0.as_ref()?.split_last()?;
-        (networks.len() > Self::SHORT && *last == Self::mark(networks.len())).then_some(networks)
-    }
-
-    /// The networks; none for all.
-    pub fn listed(&self) -> Option<&[IpNet]> {
-        self.sorted().or(self.0.as_deref())
-    }
-
-    /// [`Self::admit`], in logarithmic time if the list is from [`Self::indexed`].
-    pub fn admit_indexed(&self, client: IpAddr) -> bool {
-        let Some(networks) = self.sorted() else {
-            return self.admit(client);
-        };
-        let client = client.to_canonical();
-        let (files, networks) =
-            networks.split_at(networks.iter().take_while(|entry| is_reference(entry)).count());
-        if files.iter().any(|file| referenced(file, client)) {
-            return true;
+        blocks.sort_unstable_by_key(|block| (block.network(), block.prefix_len()));
+        blocks.dedup_by(|later, earlier| earlier.contains(&*later));
+        Self::Long {
+            files: files.into(),
+            blocks: blocks.into(),
         }
-        let after = networks.partition_point(|network| network.network() <= client);
-        networks[..after]
-            .last()
-            .is_some_and(|network| network.contains(&client))
+    }
+
+    /// True unless every client is admitted.
+    pub const fn restricts(&self) -> bool {
+        !matches!(self, Self::Any)
+    }
+
+    /// The entries; none if every client is admitted.
+    pub fn listed(&self) -> Option<Vec<Addresses>> {
+        match self {
+            Self::Any => None,
+            Self::Short(entries) => Some(entries.to_vec()),
+            Self::Long { files, blocks } => {
+                let blocks = blocks.iter().copied().map(Addresses::Fixed);
+                Some(files.iter().cloned().chain(blocks).collect())
+            }
+        }
     }
 
     /// True if a client may come from this address. IPv4 clients of a dual-stack socket count as IPv4.
     pub fn admit(&self, client: IpAddr) -> bool {
-        self.0
-            .as_ref()
-            .is_none_or(|networks| networks.iter().any(|entry| covers(entry, client)))
+        match self {
+            Self::Any => true,
+            Self::Short(entries) => entries.iter().any(|entry| entry.contains(client)),
+            Self::Long { files, blocks } => {
+                let client = client.to_canonical();
+                let after = blocks.partition_point(|block| block.network() <= client);
+                blocks[..after]
+                    .last()
+                    .is_some_and(|block| block.contains(&client))
+                    || files.iter().any(|file| file.contains(client))
+            }
+        }
     }
 }
 
@@ -236,6 +259,17 @@ pub struct LoginService {
     pub host: Option<HeaderValue>,
     /// Page to which a 401 sends browsers.
     pub sign_in: Option<SignInPage>,
+    /// What is special about the request; none if the service is asked in the usual way.
+    pub question: Option<LoginQuestion>,
+}
+
+/// `method` and `headers` of `forward_auth`.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct LoginQuestion {
+    /// Method of the question.
+    pub method: http::Method,
+    /// Changes to its headers.
+    pub headers: HeaderEdits,
 }
 
 /// Statuses at which the direct response of a fallback replaces the body.
@@ -243,8 +277,6 @@ pub struct LoginService {
 pub struct ErrorPage {
     /// Statuses that get the page.
     pub statuses: Box<[RangeInclusive<u16>]>,
-    /// True if the page has no status of its own.
-    pub keeps_status: bool,
-    /// True if the page is an HTML file without a configured type.
-    pub is_html: bool,
+    /// True if not only browsers get the page.
+    pub is_for_all: bool,
 }

@@ -17,8 +17,6 @@ pub struct FailureWhen {
     /// Bit `code` for the codes 0 to 16.
     grpc: u32,
     written: WrittenKeys,
-    /// Kept here for the route, to whose released fields none can be added.
-    pub(crate) options: Option<std::sync::Arc<super::options::RouteOptions>>,
     /// Response time above which a success counts as slow.
     pub slower_than: Option<Duration>,
 }
@@ -57,7 +55,6 @@ impl FailureWhen {
                 .fold(0, |bits, code| bits | (1 << code)),
             slower_than,
             written: WrittenKeys::NONE,
-            options: None,
         }
     }
 

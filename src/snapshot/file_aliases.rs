@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use http::Method;
 
-use super::options::FileRules;
+use super::files::FileRules;
 use super::resolve::{has_allow, refuses};
 use super::spellings::{adds_to, restricts};
 use super::{Listener, Route, Snapshot};
@@ -221,7 +221,6 @@ impl Listener {
     /// The restricted URLs that may lead to the file `name` in the folder of `own`, which is the route of the request `view`.
     /// `link_target` is the real place of the file, if its name passes through a symbolic link. Restrictions that the request has
     /// already passed on its own route are left out.
-    #[doc(hidden)]
     pub fn restricted_aliases(
         &self,
         snapshot: &Snapshot,
@@ -230,7 +229,7 @@ impl Listener {
         name: &str,
         link_target: Option<&Path>,
     ) -> Vec<FileAlias> {
-        let (Some(folders), Some(files)) = (self.options().served_folders.as_deref(), own.files()) else {
+        let (Some(folders), Some(files)) = (self.served_folders.as_deref(), own.files()) else {
             return Vec::new();
         };
         let mut search = AliasSearch {
@@ -274,7 +273,7 @@ struct AliasSearch<'a> {
 
 impl AliasSearch<'_> {
     fn add_file(&mut self, mount: &Mount, name: &str, ending: &'static str) {
-        let spellings = self.listener.options().restricted_spellings.as_deref();
+        let spellings = self.listener.restricted_spellings.as_deref();
         for path in mount.paths_of(name) {
             // A file system that ignores case serves the file under the spelling of a restriction too.
             let respelled = spellings.into_iter().flat_map(|all| all.in_other_case(&path));

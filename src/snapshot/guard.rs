@@ -7,7 +7,7 @@
 use bellwether_core::Moment;
 
 use super::{ClusterId, Snapshot};
-pub use bellwether_cluster::active_breaker::ActiveBreaker;
+use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_message::operation::Operation;
 use bellwether_telemetry::{Events, WorkerId};
 

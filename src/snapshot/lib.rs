@@ -4,25 +4,20 @@
 //! counters) comes from the [`registry::StateStore`] when the next snapshot is built, so a reload loses nothing. Only the
 //! publisher stores into the [`cell::Cell`]; a request reads it once.
 
-#[doc(hidden)]
 pub mod access_files;
 pub mod blueprint;
-#[doc(hidden)]
 pub mod cache;
 pub mod caller_rules;
 pub mod capture;
 pub mod cell;
-mod closed_paths;
 pub mod destination;
 pub mod edge;
 pub mod failure;
-#[doc(hidden)]
 pub mod file_aliases;
+pub mod files;
 pub mod guard;
-mod listener_options;
 pub mod memory;
 pub mod mesh;
-pub mod options;
 mod overload;
 pub mod passed;
 pub mod postgres;
@@ -46,11 +41,11 @@ pub mod unrouted;
 mod without_routes;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
-use std::sync::Arc;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-pub use overload::{DestinationClusters, Overloaded};
+pub use overload::{DestinationStates, Overloaded};
 pub use route::{
     Action, Copies, EXPIRED, Fallback, FallbackTo, Fault, HedgePlan, Mirror, Retry, RetryMethods, Route,
     RouteSeat, RouteState, Target, WriteAck,
@@ -58,10 +53,8 @@ pub use route::{
 
 pub use bellwether_config::listener::{Direction, OnLeaderChange};
 pub use capture::Capture;
-pub use closed_paths::ClosedPaths;
 pub use failure::FailureWhen;
-pub use guard::{ActiveBreaker, Breakers, Guards};
-pub use listener_options::ListenerOptions;
+pub use guard::{Breakers, Guards};
 pub use rate::RateLimit;
 pub use registry::StateStore;
 pub use shared_rate::SharedLimits;
@@ -109,6 +102,8 @@ pub struct Snapshot {
     pub services: Arc<mesh::ServiceRoutes>,
     /// The original destination, in the copy of the snapshot that a captured connection has.
     pub called: Option<capture::Called>,
+    /// The files of addresses, users and token keys, which the next snapshot takes over.
+    pub access_files: Arc<access_files::AccessFiles>,
     /// Settings of the overload guard; none if it is off.
     pub overload: Option<OverloadSettings>,
     /// Store that the proxies of the fleet share; none if they share nothing.
@@ -273,9 +268,6 @@ pub struct Listener {
     pub table: RouteTable,
     /// Index in [`Snapshot::routes`] for each index of the table.
     pub routes: Box<[u32]>,
-    /// Indices in the table of the routes that have `allow` and no action. Only programs read it: routing finds the other spellings
-    /// of all restricting routes by [`ListenerOptions::restricted_spellings`].
-    pub loose_guards: Box<[usize]>,
     /// Rules of the routes for captured connections that are passed on as bytes, one for each index of the table; empty if no
     /// route restricts such connections.
     pub passed: Box<[passed::PassedRule]>,
@@ -283,6 +275,28 @@ pub struct Listener {
     pub names_peer: bool,
     /// Metrics of the listener.
     pub metrics: Arc<ListenerMetrics>,
+    /// Set if the listener speaks PostgreSQL.
+    pub postgres: Option<Arc<postgres::Postgres>>,
+    /// Clusters whose captured calls it serves as a listener for PostgreSQL does.
+    pub captured_postgres: Option<Arc<postgres::CapturedPostgres>>,
+    /// Value of `caller_rules`.
+    pub caller_rules: Option<Arc<caller_rules::CallerRules>>,
+    /// Value of `mesh.egress`, on an outbound listener.
+    pub egress: Option<Arc<mesh::Egress>>,
+    /// Rules that hold although a route above them takes the request.
+    pub rules_below: Option<Arc<rules::RulesBelow>>,
+    /// What its routes say about destinations.
+    pub destinations: Option<Arc<destination::DestinationRoutes>>,
+    /// The conditions of its restricting routes, which also cover other spellings.
+    pub restricted_spellings: Option<Arc<RestrictedSpellings>>,
+    /// The folders that its routes serve; none if no restriction can tell two URLs of a file apart.
+    pub served_folders: Option<Arc<file_aliases::ServedFolders>>,
+    /// Value of `accept_from`; none if any address may connect.
+    pub accept_from: Option<Arc<edge::AllowedNetworks>>,
+    /// True if a file of addresses can change how requests are routed while this listener stays in force.
+    pub follows_addresses: bool,
+    /// The result of [`Listener::without_routes`], which all connections share.
+    pub without_routes: OnceLock<Arc<Self>>,
 }
 
 /// HTTP/3 of a listener.
@@ -336,6 +350,29 @@ impl Listener {
         };
         let hop = Hop::new(peer, scheme, 0, self.trusted.trust(peer));
         hop.client_scheme(headers, self.trusted.client_ip(peer, headers))
+    }
+
+    /// True if `accept_from` admits the other end of this connection, whomever that speaks for. A Unix socket counts as 127.0.0.1.
+    pub fn accepts(&self, peer: &PeerInfo) -> bool {
+        self.accept_from.as_ref().is_none_or(|networks| {
+            let address = peer
+                .peer
+                .ip()
+                .map_or(IpAddr::V4(Ipv4Addr::LOCALHOST), |address| address.ip());
+            networks.admit(address)
+        })
+    }
+
+    /// True if this is an inbound capturing listener that treats every connection to this port as plain TCP. In a mesh, a caller's
+    /// sidecar can announce HTTP for any port.
+    pub fn never_parses(&self, port: u16) -> bool {
+        let is_own_port = self.address.to_string().ends_with(&format!(":{port}"));
+        self.capture.as_ref().is_some_and(|capture| {
+            capture.is_inbound
+                && capture.mesh.is_none()
+                && !capture.http_ports.contains(&port)
+                && !is_own_port
+        })
     }
 
     /// The mesh, if this is one of its listeners.

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bellwether_cluster::{Cluster, ClusterOptions, ClusterState};
+use bellwether_cluster::{Cluster, ClusterState};
 use bellwether_core::Moment;
 use bellwether_core::overload::Report;
 use parking_lot::Mutex;
@@ -20,18 +20,11 @@ const MAX_DESTINATIONS: usize = 1024;
 
 /// What has been learned about original destinations.
 #[derive(Debug, Default)]
-pub(crate) struct DestinationStates(Mutex<BTreeMap<SocketAddr, Arc<ClusterState>>>);
+pub struct DestinationStates(Mutex<BTreeMap<SocketAddr, Arc<ClusterState>>>);
 
-/// The options and the state of the clusters that a listener makes for original destinations.
-#[derive(Debug)]
-pub struct DestinationClusters {
-    pub(crate) options: Arc<ClusterOptions>,
-    pub(crate) states: Arc<DestinationStates>,
-}
-
-impl DestinationClusters {
-    pub(crate) fn state(&self, destination: SocketAddr) -> Arc<ClusterState> {
-        let mut states = self.states.0.lock();
+impl DestinationStates {
+    pub(crate) fn of(&self, destination: SocketAddr) -> Arc<ClusterState> {
+        let mut states = self.0.lock();
         if states.len() >= MAX_DESTINATIONS && !states.contains_key(&destination) {
             states.retain(|_, state| Arc::strong_count(state) > 1);
             if states.len() >= MAX_DESTINATIONS {
@@ -44,7 +37,6 @@ impl DestinationClusters {
 
 /// A service for which the overload protection is engaged.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Overloaded {
     /// Name of the cluster in metrics and in the status.
     pub cluster: Arc<str>,
@@ -57,13 +49,8 @@ pub struct Overloaded {
 }
 
 impl Snapshot {
-    /// The services for which the overload protection is engaged.
-    pub fn overloaded(&self, now: Moment) -> Vec<Overloaded> {
-        self.overloaded_among(&self.clusters, now)
-    }
-
-    /// The same, for these clusters and all original destinations.
-    pub fn overloaded_among<'a>(
+    /// Those of these clusters and of all original destinations for which the overload protection is engaged.
+    pub fn overloaded<'a>(
         &'a self,
         clusters: impl IntoIterator<Item = &'a Arc<Cluster>>,
         now: Moment,
@@ -79,7 +66,7 @@ impl Snapshot {
         }
         if let Some(destinations) = self
             .destinations()
-            .filter(|destinations| destinations.options.overload.is_some())
+            .filter(|destinations| destinations.settings.overload.is_some())
         {
             for (address, state) in &*destinations.states.0.lock() {
                 found.extend(state.overload.protection.report(now).map(|report| Overloaded {
@@ -94,7 +81,6 @@ impl Snapshot {
     }
 
     /// The states of these clusters and of all original destinations, each with the name of its cluster and of its service.
-    #[doc(hidden)]
     pub fn services_among<'a>(
         &'a self,
         clusters: impl IntoIterator<Item = &'a Arc<Cluster>>,
@@ -118,9 +104,9 @@ impl Snapshot {
         found
     }
 
-    /// All listeners share the states and the options.
-    fn destinations(&self) -> Option<&DestinationClusters> {
+    /// All listeners share the states and the settings.
+    fn destinations(&self) -> Option<&super::Capture> {
         let mut listeners = self.listeners.iter();
-        listeners.find_map(|listener| listener.options().destination_clusters.as_deref())
+        listeners.find_map(|listener| listener.capture.as_deref())
     }
 }

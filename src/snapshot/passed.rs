@@ -59,7 +59,7 @@ impl Listener {
                 continue;
             }
             let admits = |entry: &AccessRule| {
-                !entry.needs_request() && entry.admits_indexed(client, connection.peer.as_deref())
+                !entry.needs_request() && entry.admits_connection(client, connection.peer.as_deref())
             };
             let is_refused = match &rule.demand {
                 // No request of this client would get as far as this route.

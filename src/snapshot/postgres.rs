@@ -12,7 +12,6 @@ use bellwether_remote::Password;
 
 /// Rules for its sessions.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Postgres {
     /// Passwords by role.
     pub users: HashMap<String, Password>,
@@ -27,15 +26,12 @@ pub struct Postgres {
     /// Set if sessions share connections.
     pub pool: Option<PoolSettings>,
     /// The other settings of `pool`.
-    #[doc(hidden)]
     pub pool_controls: PoolControls,
     /// The extensions and languages whose functions pin a session.
-    #[doc(hidden)]
     pub pinning_extensions: Arc<[String]>,
 }
 
 /// The sizes that are configured for one role or database.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PoolSizes {
     pub size: Option<usize>,
@@ -43,7 +39,6 @@ pub struct PoolSizes {
 }
 
 /// What a listener's `pool` sets apart from its [`PoolSettings`].
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct PoolControls {
     pub min_size: usize,
@@ -56,7 +51,6 @@ pub struct PoolControls {
 }
 
 /// The limits of the pool of one role and database.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug)]
 pub struct PoolLimits {
     pub size: usize,
@@ -67,7 +61,6 @@ pub struct PoolLimits {
 
 /// Limits of the pools of a listener.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct PoolSettings {
     /// Connections for one role and database at one member.
     pub size: usize,
@@ -80,11 +73,10 @@ impl Postgres {
     #[must_use]
     pub fn admits(&self, role: &str, client: IpAddr) -> bool {
         let rule = self.roles.get(role).or_else(|| self.roles.get("*"));
-        rule.is_none_or(|networks| networks.admit_indexed(client))
+        rule.is_none_or(|networks| networks.admit(client))
     }
 
     /// The limits for this role and database, if the listener has a pool.
-    #[doc(hidden)]
     #[must_use]
     pub fn pool_limits(&self, role: &str, database: &str) -> Option<PoolLimits> {
         let controls = &self.pool_controls;
@@ -111,7 +103,7 @@ impl Listener {
             .as_ref()
             .zip(self.postgres())
             .map(|(tcp, postgres)| (&self.name, tcp, postgres));
-        let captured = self.options().captured_postgres.as_deref().into_iter().flatten();
+        let captured = self.captured_postgres.as_deref().into_iter().flatten();
         own.into_iter()
             .chain(captured.map(|(name, tcp, postgres)| (name, tcp, postgres)))
     }
@@ -125,6 +117,6 @@ impl Listener {
     /// Set if the listener speaks PostgreSQL. It has `tcp` too.
     #[must_use]
     pub fn postgres(&self) -> Option<&Postgres> {
-        self.options().postgres.as_deref()
+        self.postgres.as_deref()
     }
 }

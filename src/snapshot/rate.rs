@@ -111,7 +111,6 @@ pub struct OverRateLimit {
 
 /// Those limits of a route that a request meets at one point of its way. Each limit counts a request once.
 #[derive(Debug, Clone, Copy)]
-#[non_exhaustive]
 pub enum LimitStep<'a> {
     /// All, for a request that needs no login.
     All,

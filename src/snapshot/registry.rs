@@ -143,15 +143,9 @@ impl StateStore {
         Arc::clone(&self.mesh)
     }
 
-    /// What has been learned about original destinations, with the options for their clusters.
-    pub fn destination_clusters(
-        &self,
-        options: bellwether_cluster::ClusterOptions,
-    ) -> crate::DestinationClusters {
-        crate::DestinationClusters {
-            options: Arc::new(options),
-            states: Arc::clone(&self.destinations),
-        }
+    /// What has been learned about original destinations.
+    pub fn destination_states(&self) -> Arc<crate::DestinationStates> {
+        Arc::clone(&self.destinations)
     }
 
     /// Current time.

@@ -36,12 +36,11 @@ impl Listener {
         }
         let index = self.table.find(view);
         let conditions = index.and_then(|index| self.table.settings(index));
-        let options = self.options();
         let has_readings = has_lower_case(view.method)
             || conditions.is_some_and(MatchSettings::has_readings)
-            || (options.restricted_spellings.as_ref()).is_some_and(|spellings| spellings.may_cover(view));
+            || (self.restricted_spellings.as_ref()).is_some_and(|spellings| spellings.may_cover(view));
         let has_rules =
-            (options.rules_below.as_ref().zip(index)).is_some_and(|(all, index)| !all.of(index).is_empty());
+            (self.rules_below.as_ref().zip(index)).is_some_and(|(all, index)| !all.of(index).is_empty());
         (!has_readings && !has_rules).then_some(ResolvedPath {
             index,
             is_as_sent: true,
@@ -442,7 +441,7 @@ pub(super) fn has_allow(route: &Route) -> bool {
 pub(super) fn admits_address(route: &Route, view: &RequestView<'_>) -> bool {
     let rules = route.edge.as_ref().and_then(|edge| edge.allow.as_deref());
     rules.unwrap_or_default().iter().any(|rule| {
-        !rule.needs_request() && rule.admits_indexed(view.client_ip, view.connection.peer.as_deref())
+        !rule.needs_request() && rule.admits_connection(view.client_ip, view.connection.peer.as_deref())
     })
 }
 

@@ -91,6 +91,8 @@ pub struct Route {
     pub shared_limits: Option<Box<SharedLimits>>,
     /// Maximum number of requests in flight.
     pub max_in_flight: Option<u32>,
+    /// False if the requests stay out of the access log.
+    pub is_logged: bool,
     /// Learned state that outlives the snapshot.
     pub state: Arc<RouteState>,
     /// Metrics of the route.
@@ -213,6 +215,8 @@ pub struct HedgePlan {
 pub struct Fallback {
     /// Causes for which the fallback is used.
     pub when: Box<[FallbackCause]>,
+    /// Single errors of the proxy for which it is used too.
+    pub reasons: Box<[Reason]>,
     /// Cluster or response that is used instead.
     pub to: FallbackTo,
 }
@@ -321,13 +325,11 @@ impl RouteState {
     }
 
     /// The response cache.
-    #[doc(hidden)]
     pub const fn cache(&self) -> Option<&super::cache::RouteCache> {
         self.cache.as_ref()
     }
 
     /// The requests that wait for their responses under the route's `max_in_flight`.
-    #[doc(hidden)]
     pub fn bulkhead(&self) -> &bellwether_core::bulkhead::Bulkhead {
         &self.bulkhead
     }
@@ -442,6 +444,7 @@ impl Route {
             rate_limits: Box::default(),
             shared_limits: None,
             max_in_flight: None,
+            is_logged: true,
             state: Arc::default(),
             metrics,
         }
@@ -481,6 +484,7 @@ impl Route {
             priority: _,
             rate_limits: _,
             max_in_flight: _,
+            is_logged: _,
             state: _,
             metrics: _,
         } = self
@@ -523,10 +527,7 @@ impl Route {
     pub fn fallback_cause(&self, reason: Reason) -> Option<FallbackCause> {
         let fallback = self.fallback.as_ref()?;
         let cause = FallbackCause::of(reason);
-        if self
-            .options()
-            .is_some_and(|options| options.fallback_reasons.contains(&reason))
-        {
+        if fallback.reasons.contains(&reason) {
             return Some(cause.unwrap_or(FallbackCause::Status));
         }
         cause.filter(|cause| fallback.when.contains(cause))

@@ -24,7 +24,7 @@ impl RulesBelow {
 impl Listener {
     /// Indices of the rules that also hold for what the route at this index takes.
     pub(super) fn rules_below(&self, index: usize) -> &[usize] {
-        (self.options().rules_below.as_ref()).map_or(&[], |all| all.of(index))
+        (self.rules_below.as_ref()).map_or(&[], |all| all.of(index))
     }
 
     /// The first of these rules that a request matches, unless it also matches an exception between the two.

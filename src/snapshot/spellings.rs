@@ -33,14 +33,7 @@ impl RestrictedSpellings {
         let conditions: Vec<_> = restricting.map(|(_, conditions)| conditions).collect();
         let has_get_without_head = (conditions.iter())
             .any(|route| route.methods.contains(&Method::GET) && !route.methods.contains(&Method::HEAD));
-        Self::of_paths(
-            &Vec::from_iter(conditions.iter().map(|route| &route.path)),
-            has_get_without_head,
-        )
-    }
-
-    pub(super) fn of_paths(paths: &[&PathMatch], has_get_without_head: bool) -> Option<Self> {
-        let paths = SpellingIndex::new(paths);
+        let paths = SpellingIndex::new(&Vec::from_iter(conditions.iter().map(|route| &route.path)));
         (has_get_without_head || !paths.is_empty()).then_some(Self {
             paths,
             has_get_without_head,
@@ -101,7 +94,6 @@ impl OtherSpelling {
 
     /// Index in [`Snapshot::routes`] of the request's own route, if that has `files`. A request that finds a file there takes that
     /// route, and is not covered.
-    #[doc(hidden)]
     pub const fn file_route(&self) -> Option<u32> {
         self.file_route
     }
@@ -126,7 +118,7 @@ impl Listener {
         view: &RequestView<'_>,
         own: impl FnOnce() -> Option<usize>,
     ) -> Vec<Cover> {
-        let Some(restricted) = &self.options().restricted_spellings else {
+        let Some(restricted) = &self.restricted_spellings else {
             return Vec::new();
         };
         let paths = restricted.paths.of(view.path);

@@ -9,8 +9,9 @@
 use std::sync::Arc;
 
 use super::edge::{AccessRule, EdgeRules};
-use super::{Action, ActiveBreaker, Breakers, ClusterId, Guards, RateLimit, Route, SharedLimits, Target};
+use super::{Action, Breakers, ClusterId, Guards, RateLimit, Route, SharedLimits, Target};
 use bellwether_cluster::Endpoint;
+use bellwether_cluster::active_breaker::ActiveBreaker;
 
 /// A compiled value that can be compared with that of an earlier compilation.
 pub trait Unchanged {
@@ -34,11 +35,12 @@ pub(crate) use compare;
 compare!(Route {
     equal: name, path, rewrite, mirror, request_headers, response_headers, timeout, timeout_grpc, idle_timeout,
         idle_timeout_stream, max_duration, operation, consistency, ack, retry, hedge, failure_when, fallback, fault,
-        priority, max_in_flight;
+        priority, max_in_flight, is_logged;
     unchanged: action, edge, session, breakers, rate_limits, shared_limits, state, metrics;
 });
 compare!(EdgeRules {
-    equal: max_body, cors, compression, grpc_web, error_page, is_sticky, is_to_login_service;
+    equal: max_body, cors, compression, grpc_web, error_page, is_sticky, is_to_login_service, files,
+        request_buffer, response_buffer, fields, has_https_redirects, cache;
     unchanged: allow;
 });
 compare!(RateLimit {

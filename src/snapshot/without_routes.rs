@@ -5,9 +5,10 @@
 //!
 //! Invariant: no request is routed or authorised by such a copy, because it lacks the rules.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
-use super::{Listener, ListenerOptions, Snapshot};
+use super::{Listener, Snapshot};
+use bellwether_route::RouteTable;
 
 impl Snapshot {
     /// The settings that a response still needs once it has its route and its cluster.
@@ -20,6 +21,7 @@ impl Snapshot {
             clusters: Box::default(),
             cluster_ids: Arc::default(),
             services: Arc::default(),
+            access_files: Arc::default(),
             fleet: None,
             transactions: None,
             replication: None,
@@ -42,16 +44,9 @@ impl Listener {
     /// The name, limits and metrics of this listener, without its routes and access rules.
     pub fn without_routes(&self) -> Arc<Self> {
         let copy = || {
-            let options = ListenerOptions {
-                postgres: self.options().postgres.clone(),
-                captured_postgres: self.options().captured_postgres.clone(),
-                access_files: Arc::clone(&self.options().access_files),
-                ..ListenerOptions::default()
-            };
-            let listener = Self {
-                table: self.table.with_routes(Vec::new()),
+            Arc::new(Self {
+                table: RouteTable::derived(Vec::new()),
                 routes: Box::default(),
-                loose_guards: Box::default(),
                 passed: Box::default(),
                 sni: None,
                 name: Arc::clone(&self.name),
@@ -64,10 +59,19 @@ impl Listener {
                 tls: self.tls.clone(),
                 trusted: self.trusted.clone(),
                 metrics: Arc::clone(&self.metrics),
+                postgres: self.postgres.clone(),
+                captured_postgres: self.captured_postgres.clone(),
+                caller_rules: None,
+                egress: None,
+                rules_below: None,
+                destinations: None,
+                restricted_spellings: None,
+                served_folders: None,
+                accept_from: None,
+                without_routes: OnceLock::new(),
                 ..*self
-            };
-            Arc::new(listener.with_options(options))
+            })
         };
-        Arc::clone(self.options().without_routes.get_or_init(copy))
+        Arc::clone(self.without_routes.get_or_init(copy))
     }
 }

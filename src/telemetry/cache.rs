@@ -5,7 +5,6 @@ use crate::handles::{ProcessMetrics, RouteMetrics};
 use crate::labels::{CacheResult, NotStored};
 
 /// How full the cache is.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, Default)]
 pub struct CacheUsage {
     pub bytes: u64,
@@ -16,14 +15,12 @@ pub struct CacheUsage {
 
 impl RouteMetrics {
     /// Counts a request on a route with a cache.
-    #[doc(hidden)]
     pub fn cache_result(&self, worker: WorkerId, result: CacheResult) {
         self.cache_cells()
             .add(worker, 1, |block| &block.cache_requests[result]);
     }
 
     /// Counts a response that the cache has not stored.
-    #[doc(hidden)]
     pub fn not_stored(&self, worker: WorkerId, reason: NotStored) {
         self.cache_cells()
             .add(worker, 1, |block| &block.not_stored[reason]);
@@ -36,7 +33,6 @@ impl RouteMetrics {
 
 impl ProcessMetrics {
     /// Sets the gauges of the cache, or hides them if no route has one.
-    #[doc(hidden)]
     pub fn set_cache(&self, usage: Option<CacheUsage>) {
         self.seldom.lock().cache = usage;
     }

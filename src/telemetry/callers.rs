@@ -23,7 +23,6 @@ type Cells = Arc<Sharded<CallerBlock>>;
 
 /// Counts of one caller on one port, since the start of the process.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CallerCount {
     /// `NAMESPACE/ACCOUNT`; `plain` without a valid certificate; `other` beyond the limit.
     pub peer: String,

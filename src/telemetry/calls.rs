@@ -320,7 +320,6 @@ pub(crate) struct CalledTargets {
     has_reader: AtomicBool,
 }
 
-#[doc(hidden)]
 impl ProcessMetrics {
     /// The handle for the calls to this target. It stays until its place is needed, so that rare calls are remembered.
     pub fn calls_to(&self, key: CallKey) -> Arc<CallMetrics> {
@@ -387,7 +386,6 @@ impl ProcessMetrics {
     }
 }
 
-#[doc(hidden)]
 impl ClusterMetrics {
     /// The handle for its share of weighted routes, and for the waits on its TCP connections. None if nobody would read it.
     #[inline]

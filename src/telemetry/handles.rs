@@ -252,7 +252,6 @@ impl RouteMetrics {
     }
 
     /// Takes back [`RouteMetrics::request_started`] for a request that turns out to belong to another route.
-    #[doc(hidden)]
     #[cold]
     pub fn request_moved(&self, worker: WorkerId) {
         self.cells.sub(worker, 1, |b| &b.requests_in_flight);

@@ -61,7 +61,6 @@ labels! {
     }
 
     /// End of a request or connection of a caller in a mesh.
-    #[non_exhaustive]
     CallerResult {
         /// It was served, or the caller has ended it.
         Success = "success",
@@ -94,7 +93,6 @@ labels! {
     }
 
     /// Server that has answered a read of PostgreSQL: a replica, or the primary for a reason.
-    #[non_exhaustive]
     PostgresRead {
         /// A replica.
         Replica = "replica",
@@ -121,7 +119,6 @@ labels! {
     }
 
     /// Fate of a session of PostgreSQL that has lost its primary.
-    #[non_exhaustive]
     PostgresFailover {
         /// It goes on.
         Kept = "kept",
@@ -130,7 +127,6 @@ labels! {
     }
 
     /// End of the wait for a connection of a pool for PostgreSQL.
-    #[non_exhaustive]
     PostgresLoan {
         /// The session has got its last one back.
         Own = "own",
@@ -143,7 +139,6 @@ labels! {
     }
 
     /// What keeps a session of PostgreSQL from sharing its connection.
-    #[non_exhaustive]
     PostgresBond {
         /// A temporary object.
         Temporary = "temporary",
@@ -206,7 +201,6 @@ labels! {
     }
 
     /// How the cache has handled a request.
-    #[doc(hidden)]
     CacheResult {
         /// A fresh response came from the cache.
         Hit = "hit",
@@ -225,7 +219,6 @@ labels! {
     }
 
     /// Reason why the cache has not stored a response.
-    #[doc(hidden)]
     NotStored {
         /// The response does not say how long it is fresh, and the route has no `ttl` for it.
         NoLifetime = "no_lifetime",
@@ -427,8 +420,6 @@ labels! {
         Cap = "max_ejection_percent",
         /// Not ejected: no other endpoint is available.
         LastAvailable = "last_available",
-        /// Not ejected: so many endpoints fail at once that the cause is probably common to all.
-        Correlated = "correlated_failure",
         /// Not ejected: the proxy itself is too slow to judge.
         SelfHealth = "self_health",
     }
@@ -840,7 +831,6 @@ impl From<Withheld> for EjectionResult {
         match why {
             Withheld::Cap => Self::Cap,
             Withheld::LastAvailable => Self::LastAvailable,
-            Withheld::Correlated => Self::Correlated,
             Withheld::SelfHealth => Self::SelfHealth,
         }
     }

@@ -10,7 +10,6 @@ mod access_log;
 mod activity;
 mod cache;
 mod callers;
-#[doc(hidden)]
 pub mod calls;
 mod cells;
 mod cgroup;
@@ -52,7 +51,6 @@ pub use access_log::{
     AccessFilter, AccessFormat, AccessLog, AccessOutput, AccessSettings, AccessWriter, Sink, is_error,
 };
 pub use activity::HandleActivity;
-#[doc(hidden)]
 pub use cache::CacheUsage;
 pub use callers::{CallerConnection, CallerCount};
 pub use cells::{Bounds, WorkerId};

@@ -395,7 +395,6 @@ impl Recorder {
 
     /// A second handle with the name of a route that serves both directions. Its series have one more label, so a query for the
     /// name still finds both.
-    #[doc(hidden)]
     pub fn outbound_route(&self, name: &str) -> Arc<RouteMetrics> {
         find(&mut self.known.lock().routes, &format!("{name} outbound"), |_| {
             let mut metrics = RouteMetrics::new(name.into(), &self.layout);

@@ -21,7 +21,6 @@ use crate::timeline::Timeline;
 
 /// Conditions that a request has to meet, all of them.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct TapFilter {
     pub route: Option<String>,
     /// Empty for any status.

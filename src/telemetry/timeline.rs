@@ -15,7 +15,6 @@ const SHORTEST_WAIT: Duration = Duration::from_millis(1);
 
 /// Occasion of an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AttemptKind {
     First,
     Retry,
@@ -37,7 +36,6 @@ impl AttemptKind {
 
 /// What a request waits for, other than an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum WaitKind {
     /// An injected delay.
     Fault,
@@ -52,7 +50,6 @@ pub enum WaitKind {
     /// Proof that a response keeps the promised consistency.
     Confirmation,
     /// The response to another request, which the cache will share.
-    #[doc(hidden)]
     Cache,
 }
 
@@ -72,7 +69,6 @@ impl WaitKind {
 
 /// One attempt. Empty words and `None` are left out of a line.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct AttemptRecord {
     pub(crate) cluster: Arc<str>,
     pub(crate) endpoint: Arc<str>,
@@ -110,7 +106,6 @@ impl AttemptRecord {
 
 /// What has happened to a request on its way to the endpoints.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct Timeline {
     pub(crate) attempts: Vec<AttemptRecord>,
     /// Attempts that a later one has displaced.

@@ -16,7 +16,6 @@ const GRPC_PERMISSION_DENIED: usize = 7;
 
 /// The requests of a route that have ended.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct RouteTotals {
     /// All of them.
     pub requests: u64,

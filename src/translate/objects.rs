@@ -648,7 +648,6 @@ impl Objects {
 
 /// What a text of manifests had in it.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct ManifestReport {
     /// Number of objects, of any kind.
     pub objects: usize,

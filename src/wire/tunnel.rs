@@ -166,7 +166,6 @@ impl Tunnel {
     }
 
     /// These bytes.
-    #[doc(hidden)]
     pub fn ahead(&self) -> &[u8] {
         match self {
             Self::Stream(stream) => &stream.early,
@@ -260,7 +259,6 @@ pub trait TunnelObserver {
     fn client_said(&mut self, _bytes: &[u8]) {}
 
     /// Called once when the client has closed its half, or its connection has failed.
-    #[doc(hidden)]
     fn client_finished(&mut self) {}
 }
 

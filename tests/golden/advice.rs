@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use bellwether::config::advice::{BUDGET, advise};
-use bellwether::config::render::{self, Look};
-use bellwether::config::{ConfigReader, Diagnostic};
+use bellwether_config::advice::{BUDGET, advise};
+use bellwether_config::render::{self, Look};
+use bellwether_config::{ConfigReader, Diagnostic};
 
 use crate::follow::{Followed, first_change};
 use crate::{checked, folder};

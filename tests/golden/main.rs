@@ -19,11 +19,11 @@ mod tables;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use bellwether::cli::check;
-use bellwether::config::advice::advise;
-use bellwether::config::check::surprises;
-use bellwether::config::render::{self, Look};
-use bellwether::config::{ConfigReader, Diagnostics, Document, codes, jobs, reference, schema, show};
+use bellwether_cli::check;
+use bellwether_config::advice::advise;
+use bellwether_config::check::surprises;
+use bellwether_config::render::{self, Look};
+use bellwether_config::{ConfigReader, Diagnostics, Document, codes, jobs, reference, schema, show};
 
 fn folder(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(name)

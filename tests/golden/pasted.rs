@@ -1,6 +1,6 @@
 //! Lines that were pasted from nginx or HAProxy: each one is named, and no change drops it.
 
-use bellwether::config::{ConfigReader, render};
+use bellwether_config::{ConfigReader, render};
 
 use crate::advice::{HEAD, advised, route};
 

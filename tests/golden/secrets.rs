@@ -6,17 +6,18 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use bellwether::admin::{self, AdminContext, AdminState, ConfigText, ExplainedRequest, Security};
-use bellwether::config::advice::advise;
-use bellwether::config::render::{self, Look};
-use bellwether::config::table::{FieldType, TableRow};
-use bellwether::config::units::{ConfigAddress, Scalar as _};
-use bellwether::config::{ConfigReader, Diagnostics, Document, show};
-use bellwether::snapshot::cell::Cell;
-use bellwether::snapshot::{Snapshot, compile};
-use bellwether::telemetry::diagnostics::{LogFormat, LogLevel, subscriber};
-use bellwether::telemetry::{BuildInfo, Recorder, RecorderSettings, Vitals};
+use bellwether_admin::{self, AdminContext, AdminState, ConfigText, ExplainedRequest, Security};
+use bellwether_compile as compile;
+use bellwether_config::advice::advise;
+use bellwether_config::render::{self, Look};
+use bellwether_config::table::{FieldType, TableRow};
+use bellwether_config::units::{ConfigAddress, Scalar as _};
+use bellwether_config::{ConfigReader, Diagnostics, Document, show};
 use bellwether_core::Prng;
+use bellwether_snapshot::Snapshot;
+use bellwether_snapshot::cell::Cell;
+use bellwether_telemetry::diagnostics::{LogFormat, LogLevel, subscriber};
+use bellwether_telemetry::{BuildInfo, Recorder, RecorderSettings, Vitals};
 use futures_util::StreamExt as _;
 use serde_json::{Value, json};
 use tower::ServiceExt as _;
@@ -119,7 +120,7 @@ async fn api(document: &Document, snapshot: Snapshot) -> String {
     }
     let context = Arc::new(AdminContext {
         cell: Arc::new(Cell::new(Arc::new(snapshot))),
-        clock: bellwether::net::clock::Clock::start(),
+        clock: bellwether_net::clock::Clock::start(),
         vitals: Arc::new(Vitals::new(0)),
         recorder: Arc::new(Recorder::new(RecorderSettings::default())),
         events: Arc::default(),
@@ -160,7 +161,7 @@ async fn outputs(bench: &Bench, config: &Value, variable: &str) -> (String, bool
         }
     };
     let mut found = document.diagnostics.clone();
-    let compiled = bellwether::cli::check::examine(&document, &mut found);
+    let compiled = bellwether_cli::check::examine(&document, &mut found);
     let mut out = all_formats(&found) + &show::yaml(&document, None, true).expect("all of it");
     let Some(compiled) = compiled else {
         return (out, false);

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use bellwether::config::jobs::JOBS;
-use bellwether::config::render::{self, Look};
-use bellwether::config::table::{FieldType, Table, TableRow};
-use bellwether::config::{Config, ConfigReader, examples, suggest, supported, tables, yaml};
-use bellwether::snapshot::compile::{self, Compiled};
+use bellwether_compile::{self as compile, Compiled};
+use bellwether_config::jobs::JOBS;
+use bellwether_config::render::{self, Look};
+use bellwether_config::table::{FieldType, Table, TableRow};
+use bellwether_config::{Config, ConfigReader, examples, suggest, supported, tables, yaml};
 use serde_json::{Value, json};
 
 /// A folder with the files that examples name.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::process::Signal;
 
-use bellwether::app::upgrade::{Handover, Successor};
+use bellwether_app::upgrade::{Handover, Successor};
 
 use crate::support::client::{Client, ask, get, request};
 use crate::support::h2::H2;

@@ -1,7 +1,5 @@
 //! Lists of addresses that are long enough to be searched by an index.
 
-use bellwether::snapshot::edge::AllowedNetworks;
-
 use crate::support::client::ask;
 use crate::support::proxy::proxy;
 
@@ -36,29 +34,6 @@ routes:
                 let answer = ask(proxy.listener(listener), "GET", path, &header, b"").await;
                 assert_eq!(answer.status, status, "{client} {path}");
             }
-        }
-    }
-}
-
-/// The field of the list is public, so a program can fill it in any order.
-#[test]
-fn a_list_that_a_program_has_built_or_extended_holds_all_its_addresses() {
-    let network = |n: u8| format!("10.0.{n}.0/24").parse().unwrap();
-    let by_hand = AllowedNetworks(Some((0..100).rev().map(network).collect()));
-    let indexed = AllowedNetworks::indexed((0..100).rev().map(network));
-    assert_eq!(indexed.listed().map(<[_]>::len), Some(100));
-    let mut extended = AllowedNetworks::indexed((0..99).map(network))
-        .0
-        .unwrap()
-        .into_vec();
-    extended.insert(0, network(99));
-    for list in [by_hand, indexed, AllowedNetworks(Some(extended.into()))] {
-        for n in 0..=255 {
-            assert_eq!(list.admit_indexed([10, 0, n, 1].into()), n < 100, "{n}");
-        }
-        for other in ["0.0.0.100", "::ffff:0.0.0.100", "::ffff:0.0.0.99"] {
-            let other = other.parse().unwrap();
-            assert!(!list.admit(other) && !list.admit_indexed(other));
         }
     }
 }

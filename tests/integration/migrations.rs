@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use bellwether::config::jobs::COMPARED;
+use bellwether_config::jobs::COMPARED;
 
 use crate::guesses::{Followed, follow_advice};
 use crate::support::client::{Answer, Client};

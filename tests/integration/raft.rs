@@ -5,8 +5,8 @@ use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether::net::tls::{Alpn, ClientSettings, ClientTls, Identity, MinVersion};
-use bellwether::raft::{LeaseChange, LeaseWrite, RaftClient, RaftLease, RaftSettings};
+use bellwether_net::tls::{Alpn, ClientSettings, ClientTls, Identity, MinVersion};
+use bellwether_raft::{LeaseChange, LeaseWrite, RaftClient, RaftLease, RaftSettings};
 use rustix::process::Signal;
 use serde_json::Value;
 

@@ -99,7 +99,6 @@ impl StatusBoard {
     }
 
     /// Reports the problems of the configuration in force, in place of the earlier ones.
-    #[doc(hidden)]
     pub fn report_configuration(&self, problems: Vec<Finding>) {
         *self.configuration.lock() = problems;
     }

@@ -10,7 +10,8 @@ use bellwether_core::group::{
     GroupPhase, LeaderRouting, MemberStatus, Need, Operation, ReadPolicy, RouteTo, RoutingInput,
 };
 use bellwether_core::status::{
-    ClusterFacts, EndpointFacts, Finding, Hang, LeaderFacts, PRESENT, endpoints_disagree, suspect_lost_data,
+    ClusterFacts, EndpointFacts, Finding, Hang, LeaderFacts, PRESENT, TroubleKind, endpoints_disagree,
+    suspect_lost_data,
 };
 
 use super::board::{BoardState, EndpointTrouble};
@@ -205,17 +206,19 @@ fn objection(endpoint: &Endpoint) -> Option<(OpinionSource, Ground)> {
 
 /// The opinion of a source, in words that can follow the address of the endpoint. An ejection is told by the failure
 /// that led to it.
-fn in_words(source: OpinionSource, ground: &Ground, failure: Option<DescribedFailure>) -> String {
-    match (source, failure) {
-        (OpinionSource::Ejection, Some(failure)) if ground.since.since(failure.at) < STARTING => {
-            return failure.what;
-        }
+/// The latest failure in words, if it explains an objection better than the objection's own evidence.
+fn by_failure(source: OpinionSource, ground: &Ground, failure: &DescribedFailure) -> Option<String> {
+    match source {
+        OpinionSource::Ejection if ground.since.since(failure.at) < STARTING => Some(failure.what.clone()),
         // The check's own evidence is only "connection error" here, which hides that the server is running.
-        (OpinionSource::Check, Some(failure)) if failure.kind == UpstreamFailure::Reset => {
-            return format!("is failing its health check, and {}", failure.what);
+        OpinionSource::Check if failure.kind == UpstreamFailure::Reset => {
+            Some(format!("is failing its health check, and {}", failure.what))
         }
-        _ => {}
+        _ => None,
     }
+}
+
+fn in_words(source: OpinionSource, ground: &Ground) -> String {
     let words = match source {
         OpinionSource::Check if ground.reason == reason::CHECK_PENDING => {
             return "has not passed its first health check yet".to_owned();
@@ -241,7 +244,7 @@ fn in_words(source: OpinionSource, ground: &Ground, failure: Option<DescribedFai
 fn ignored_heartbeats(endpoint: &Endpoint) -> Option<String> {
     let mut grounds = endpoint.state.arbiter.grounds().into_iter();
     let (source, ground) = grounds.find(|(_, ground)| ground.reason == reason::HEARTBEAT_KEPT)?;
-    Some(in_words(source, &ground, None))
+    Some(in_words(source, &ground))
 }
 
 /// True if failures have opened a breaker of the endpoint.
@@ -270,15 +273,21 @@ fn trouble(
 ) -> Option<EndpointFacts> {
     let counts = endpoint.metrics.recent.counts();
     let failure = standing_failure(endpoint, now);
-    let fails_tls = failure
-        .as_ref()
-        .is_some_and(|failure| failure.kind == UpstreamFailure::Tls);
-    let connects_late =
-        (failure.as_ref()).is_some_and(|failure| failure.kind == UpstreamFailure::ConnectTimeout);
+    let of_failure = match failure.as_ref().map(|failure| failure.kind) {
+        Some(UpstreamFailure::Tls) => TroubleKind::Tls,
+        Some(UpstreamFailure::ConnectTimeout) => TroubleKind::ConnectsLate,
+        Some(UpstreamFailure::Reset) => TroubleKind::ClosesUnanswered,
+        _ => TroubleKind::Other,
+    };
+    // A connection that cannot be made is the trouble, whatever else has been noticed.
+    let if_connected = |kind| match of_failure {
+        TroubleKind::Tls | TroubleKind::ConnectsLate => of_failure,
+        _ => kind,
+    };
     let failed_at = failure.as_ref().map(|failure| failure.at);
     let is_old = hang.is_none() && failed_at.is_none_or(|at| now.since(at) >= RECENT);
     // Only requests can confirm what requests have found. Checks and heartbeats go on without them.
-    let (trouble, out_since, is_unconfirmed) = if !endpoint.is_usable() {
+    let (trouble, kind, out_since, is_unconfirmed) = if !endpoint.is_usable() {
         let (source, ground) = objection(endpoint)?;
         if ground.reason == reason::CHECK_PENDING && now.since(ground.since) < STARTING {
             return None;
@@ -289,19 +298,22 @@ fn trouble(
         };
         let rejections = endpoint
             .rejections()
-            .filter(|_| source == OpinionSource::Ejection && is_old);
-        (
-            rejections.map_or_else(
-                || in_words(source, &ground, failure),
-                |evidence| evidence.to_string(),
-            ),
-            Some(ground.since),
-            is_unconfirmed,
-        )
+            .filter(|_| source == OpinionSource::Ejection);
+        let (trouble, kind) = match (
+            rejections,
+            failure.and_then(|failure| by_failure(source, &ground, &failure)),
+        ) {
+            (Some(evidence), _) if is_old => (evidence.to_string(), if_connected(TroubleKind::Rejects)),
+            (_, Some(words)) => (words, of_failure),
+            (Some(_), None) => (in_words(source, &ground), if_connected(TroubleKind::Rejects)),
+            (None, None) => (in_words(source, &ground), if_connected(TroubleKind::Other)),
+        };
+        (trouble, kind, Some(ground.since), is_unconfirmed)
     } else if is_shut(endpoint) {
         let shut = || "has an open circuit breaker".to_owned();
         (
             failure.map_or_else(shut, |failure| failure.what),
+            of_failure,
             Some(now),
             is_old,
         )
@@ -309,24 +321,24 @@ fn trouble(
         .map(|hang| hang.words())
         .or_else(|| ignored_heartbeats(endpoint))
     {
-        (trouble, None, false)
+        (trouble, if_connected(TroubleKind::Other), None, false)
     } else {
         let failure = failure?;
         // Behind an open breaker, there are no attempts that could confirm the failure. A failed connection needs no
         // confirmation, because it does not depend on the request.
-        let is_unreachable = usage.has_failing_route && (fails_tls || kind_of(failure.kind).is_unconnected());
+        let is_unreachable = usage.has_failing_route
+            && (of_failure == TroubleKind::Tls || kind_of(failure.kind).is_unconnected());
         let holds = match usage.has_open_breaker || is_unreachable {
             true => counts.successes_in_row == 0,
             false => counts.failures_in_row >= FAILING,
         };
-        (holds.then_some(failure.what)?, None, is_old)
+        (holds.then_some(failure.what)?, of_failure, None, is_old)
     };
     let awaits_probe = endpoint.state.availability().awaits_probe();
     Some(EndpointFacts {
         address: endpoint.label.to_string(),
         trouble,
-        fails_tls,
-        connects_late,
+        kind,
         hangs: hang.is_some(),
         is_unconfirmed,
         out_since,

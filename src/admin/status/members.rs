@@ -25,7 +25,7 @@ pub(super) fn findings(agenda: &Agenda, state: &mut BoardState) -> Vec<Finding> 
         else {
             continue;
         };
-        if cluster.options().learns_writing_reads {
+        if cluster.settings.learns_writing_reads {
             found.extend(writing_reads(
                 &cluster.name,
                 &leadership.group.writing_reads.confirmed(),

@@ -8,7 +8,7 @@ use crate::agenda::Agenda;
 /// Adds them to the other `findings`, some of which are their symptoms.
 pub(super) fn add_to(findings: &mut Vec<Finding>, agenda: &Agenda, now: Moment) {
     let snapshot = agenda.snapshot();
-    for service in snapshot.overloaded_among(agenda.clusters(), now) {
+    for service in snapshot.overloaded(agenda.clusters(), now) {
         let name =
             (service.destination).map_or_else(|| service.cluster.to_string(), |address| address.to_string());
         add_overload(findings, &service.cluster, &name, &service.report, service.queued);

@@ -18,8 +18,9 @@ use super::shares::Shares;
 use crate::context::AdminContext;
 use crate::leaders::{self, GroupView};
 use crate::problem::Problem;
+use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_cluster::{Cluster, Endpoint};
-use bellwether_snapshot::{Action, ActiveBreaker, Route, Snapshot};
+use bellwether_snapshot::{Action, Route, Snapshot};
 use bellwether_telemetry::{Event, EventKind, TrafficSum};
 
 /// Greatest number of listed problems, routes and clusters.

@@ -11,8 +11,9 @@ use bellwether_core::status::{Notice, Protection};
 use bellwether_core::{Moment, Reason};
 
 use crate::context::AdminContext;
+use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_cluster::{Cluster, Endpoint};
-use bellwether_snapshot::{ActiveBreaker, Route, Snapshot};
+use bellwether_snapshot::{Route, Snapshot};
 
 /// Percentage of attempts in other zones that is worth a line. A few always go there, as samples or retries.
 const SPILL: u64 = 5;

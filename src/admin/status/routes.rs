@@ -10,7 +10,8 @@ use bellwether_core::{Moment, Reason};
 use super::board::{BoardState, StatusBoard};
 use super::clusters::Usages;
 use crate::agenda::Agenda;
-use bellwether_snapshot::{Action, ActiveBreaker, Breakers, Fallback, FallbackTo, Route, Snapshot};
+use bellwether_cluster::active_breaker::ActiveBreaker;
+use bellwether_snapshot::{Action, Breakers, Fallback, FallbackTo, Route, Snapshot};
 use bellwether_telemetry::{RecentCounts, TrafficSum, TrafficWindow};
 
 /// Samples the routes on the agenda, adds the facts of those with trouble, and returns the traffic since the previous call.

@@ -23,7 +23,6 @@ impl std::fmt::Debug for TrafficSource {
 
 impl AdminContext {
     /// Sets the function that makes the report, unless there is one.
-    #[doc(hidden)]
     pub fn report_traffic_with(&self, reporter: impl Fn(&Arc<Self>) -> Value + Send + Sync + 'static) {
         self.kept.traffic.0.get_or_init(|| Box::new(reporter));
     }

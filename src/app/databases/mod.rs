@@ -134,8 +134,8 @@ impl Databases {
     /// Sends the questions that are due, and returns the time at which there is more to do.
     pub(super) fn ask(&mut self, keeper: &LeaderKeeper, cluster: &Cluster, now: Moment) -> Moment {
         self.locate(cluster);
-        self.waits_out_stalls = cluster.options().waits_out_stalls;
-        self.has_explicit_max_age = cluster.options().has_explicit_max_age;
+        self.waits_out_stalls = cluster.settings.waits_out_stalls;
+        self.has_explicit_max_age = cluster.settings.has_explicit_max_age;
         let keys: Vec<u64> = self.servers.keys().copied().collect();
         let mut next = Moment::FAR_FUTURE;
         for key in keys {

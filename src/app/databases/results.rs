@@ -78,7 +78,7 @@ impl Databases {
                                 .filter(own)
                                 .for_each(|index| cluster.logged_in(index, event_cx));
                         }
-                        for id in server.endpoints.iter().filter(|_| cluster.is_postgres()) {
+                        for id in server.endpoints.iter().filter(|_| cluster.settings.is_postgres) {
                             cluster.set_lacks_feedback(*id, report.facts.lacks_feedback);
                         }
                         if report.is_primary {

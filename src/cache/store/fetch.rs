@@ -73,7 +73,6 @@ impl Flight {
 }
 
 /// A fetch for a URL that has not had a shareable response yet. It may be a slow page, but also a long poll.
-#[doc(hidden)]
 #[derive(Debug)]
 pub struct Trial(watch::Sender<Progress>);
 
@@ -218,7 +217,6 @@ impl Ticket {
     }
 
     /// None unless it leads, and nothing shows yet that its response can be shared.
-    #[doc(hidden)]
     #[must_use]
     pub fn trial(&self) -> Option<Trial> {
         self.progress

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::Moment;
-use bellwether_core::group::observation::{Lag, Observation, ObservationSource, Role};
+use bellwether_core::group::observation::{Observation, ObservationSource, Role};
 use bellwether_core::group::{Epoch, Lineage};
 
 use super::Leadership;
@@ -85,7 +85,7 @@ impl Leadership {
             position,
             lineage: timeline.map(|timeline| Lineage::of(cluster_id.unwrap_or(""), timeline)),
             cluster_id: cluster_id.map(Arc::from),
-            lag: word.lag.map(Lag::Behind),
+            lag: word.lag,
             ttl: ttl.min(self.settings.claim_ttl),
             ..Observation::new(member, generation, ObservationSource::Heartbeat, now)
         }))

@@ -60,7 +60,6 @@ impl ElectionState {
     }
 
     /// Endpoints that have queried this proxy for their role.
-    #[doc(hidden)]
     pub fn queries(&self) -> MutexGuard<'_, RoleQueries> {
         self.queries.lock()
     }

@@ -225,7 +225,7 @@ impl Cluster {
             && rules.fixed.is_none()
             && rules.content.is_none()
             && policy.read_from != ReadFrom::Replica
-            && self.options().learns_writing_reads;
+            && self.settings.learns_writing_reads;
         let leadership = self.leadership.as_ref()?;
         applies.then_some(&leadership.group.writing_reads)
     }

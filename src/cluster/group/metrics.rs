@@ -24,7 +24,7 @@ impl Cluster {
         let staleness = self.endpoints.iter().enumerate().filter_map(|(index, endpoint)| {
             let member = snapshot.member(index, endpoint.state.id);
             let member = member.filter(|member| leader.is_none_or(|leader| leader.member != *member))?;
-            let Staleness::Proven(age) = view.staleness(member, now, leadership.sources.interval)? else {
+            let Staleness::Proven(age) = view.staleness(member, now)? else {
                 return None;
             };
             Some((Arc::clone(&endpoint.label), age))

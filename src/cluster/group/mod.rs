@@ -92,7 +92,6 @@ impl Leadership {
     }
 
     /// Like [`apply`](Self::apply), for the probes of databases.
-    #[doc(hidden)]
     pub fn observe_databases(&self, reports: Vec<(Observation, DatabaseFacts)>, now: Moment) {
         let effects = self.group.observe_databases(&self.settings, reports, now);
         self.update_queue(now);

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::Moment;
-use bellwether_core::group::observation::{Authority, Lag, Member, Observation, ObservationSource, Role};
+use bellwether_core::group::observation::{Authority, Member, Observation, ObservationSource, Role};
 use bellwether_core::group::position::PositionType;
 use bellwether_core::group::{Epoch, EpochKind, Lineage, Position};
 use bytes::Bytes;
@@ -394,8 +394,7 @@ impl AnswerRules {
         said.lag = answer
             .first(&self.lag)
             .and_then(|millis| millis.parse::<f64>().ok())
-            .and_then(|millis| Duration::try_from_secs_f64(millis / 1000.0).ok())
-            .map(Lag::Behind);
+            .and_then(|millis| Duration::try_from_secs_f64(millis / 1000.0).ok());
         Ok(said)
     }
 

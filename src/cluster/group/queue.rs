@@ -54,9 +54,6 @@ pub trait WaitingClient {
 
     /// True if the client is known to have left during the wait.
     fn has_left(&self) -> bool;
-
-    /// Not used, because no client waits for the attempt of another.
-    fn tests_leader(&self, limits: &HoldLimits) -> bool;
 }
 
 /// The client of an HTTP request.
@@ -96,10 +93,6 @@ impl WaitingClient for WaitingRequest<'_> {
 
     fn has_left(&self) -> bool {
         self.body.failure().is_some() || self.body.is_abandoned()
-    }
-
-    fn tests_leader(&self, _limits: &HoldLimits) -> bool {
-        false
     }
 }
 

@@ -205,7 +205,6 @@ impl Seen {
     }
 
     /// For such a session, the last time at which it may have written.
-    #[doc(hidden)]
     pub const fn last_pinned(&self) -> Option<Moment> {
         match self.need {
             Needed::Unprovable(pinned_at) => Some(pinned_at),

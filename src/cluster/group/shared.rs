@@ -429,7 +429,6 @@ impl Group {
     }
 
     /// Applies [`GroupState::set_lists_one_server`].
-    #[doc(hidden)]
     pub fn set_lists_one_server(&self, lists_one: bool) {
         self.state.lock().core.set_lists_one_server(lists_one);
     }
@@ -530,7 +529,6 @@ pub enum Replicated {
 
 /// What the last question to a member has shown besides its report.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub enum MemberCondition {
     /// It answers, or may at any moment.
     #[default]

@@ -15,7 +15,6 @@ use super::{ClientKey, PoolKey, Pools, PoolsState, Sharing, Speaks, client_key};
 use crate::Cluster;
 
 /// A client's connection, as the pools count it. It must be dropped when that connection ends.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct ClientConnection(RefCell<Vec<Counted>>);
 

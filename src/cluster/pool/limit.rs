@@ -214,7 +214,7 @@ impl Pool {
     async fn give_up(&self, cluster: &Cluster) {
         let wheel = &self.owner.tools.wheel;
         let mut deadline = wheel.now().plus(cluster.settings.queue_timeout);
-        if cluster.written().has(Key::QueueTimeout) {
+        if cluster.settings.written.has(Key::QueueTimeout) {
             return wheel.sleep_until(deadline).await;
         }
         let is_other = |other: &Endpoint| other.is_usable() && other.state.id != self.endpoint.id;

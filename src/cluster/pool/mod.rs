@@ -29,7 +29,6 @@ use bellwether_core::Moment;
 use bellwether_core::shed::IDLE_ENOUGH;
 
 use self::checkout::Opening;
-#[doc(hidden)]
 pub use self::clients::ClientConnection;
 pub(super) use self::count::EndpointConnections;
 use self::count::OpenConnection;

@@ -188,7 +188,7 @@ impl Pool {
         guard: OpenConnection,
         cluster: &Cluster,
     ) -> Multiplexed {
-        let most_exchanges = match self.spreads && !cluster.options().has_written_max_requests {
+        let most_exchanges = match self.spreads && !cluster.settings.has_written_max_requests {
             true => MOST_EXCHANGES,
             false => u32::MAX,
         };

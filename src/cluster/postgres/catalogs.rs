@@ -81,7 +81,6 @@ impl LoadedCatalog {
     }
 
     /// True once a load has succeeded.
-    #[doc(hidden)]
     #[must_use]
     pub const fn is_loaded(&self) -> bool {
         !self.fingerprint.is_empty()
@@ -334,7 +333,6 @@ impl Cluster {
     }
 
     /// The same for a listener on which only these extensions pin a session.
-    #[doc(hidden)]
     #[must_use]
     pub fn catalog_for(
         &self,
@@ -371,7 +369,6 @@ impl Cluster {
     }
 
     /// The same for a listener on which only these extensions pin a session.
-    #[doc(hidden)]
     pub async fn load_catalog_for(
         &self,
         database: &str,

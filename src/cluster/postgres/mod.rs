@@ -55,7 +55,6 @@ impl std::fmt::Debug for Shared {
 }
 
 /// The facts about a primary that can make a pool's idle connections unwelcome.
-#[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct Survey {
     /// The number of further connections that it would accept.
@@ -151,7 +150,6 @@ impl Cluster {
     }
 
     /// Surveys the primary. None if there is none, or it does not answer.
-    #[doc(hidden)]
     pub async fn survey_postgres(&self, now: Moment) -> Option<Survey> {
         let asking = self.ask_postgres(self.primary(now)?, |source| async move {
             source.connection.survey().await
@@ -163,7 +161,6 @@ impl Cluster {
     ///
     /// # Errors
     /// There is no primary, or it does not tell.
-    #[doc(hidden)]
     pub async fn postgres_login_verifier(&self, role: &str, now: Moment) -> Result<Option<String>, Failure> {
         let index = self.primary(now).ok_or_else(Failure::silent)?;
         self.ask_postgres(index, |source| async move {

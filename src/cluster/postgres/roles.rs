@@ -25,7 +25,6 @@ pub(super) struct Roles(Mutex<BTreeMap<String, Arc<SharedRole>>>);
 
 /// What repeats a login.
 #[derive(Clone)]
-#[non_exhaustive]
 pub enum LoginKey {
     /// It is valid for as long as the role has this salt.
     Scram(Salt, Keys),

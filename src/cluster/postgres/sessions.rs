@@ -51,7 +51,6 @@ struct Shown {
 /// What a session does.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Activity {
     /// Nothing.
     #[default]
@@ -82,7 +81,6 @@ impl Activity {
 /// A session as operators see it. It has nothing of any statement.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct SessionView {
     /// Name of its listener.
     pub listener: String,
@@ -111,26 +109,21 @@ pub struct SessionView {
     /// True if it has a `LISTEN`.
     pub listens: bool,
     /// When its client has connected.
-    #[doc(hidden)]
     #[serde(skip)]
     pub connected: Moment,
     /// When its `state` has begun, if it is in a pool.
-    #[doc(hidden)]
     #[serde(skip)]
     pub since: Moment,
     /// The address to which its client has connected.
-    #[doc(hidden)]
     #[serde(skip)]
     pub local: Option<SocketAddr>,
     /// True if its client uses TLS.
-    #[doc(hidden)]
     #[serde(skip)]
     pub has_tls: bool,
 }
 
 /// Sessions that keep a pause from being complete.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Census {
     /// Those with a statement or a transaction at the primary.
     pub busy: usize,
@@ -156,7 +149,6 @@ pub struct Cancel {
 
 /// What a session is asked to do.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum SessionOrder {
     /// Cancel its statement.
     Cancel(Cancel),
@@ -165,7 +157,6 @@ pub enum SessionOrder {
     /// End at once.
     End,
     /// End as after `pg_terminate_backend`.
-    #[doc(hidden)]
     Terminate,
 }
 
@@ -194,7 +185,6 @@ impl Registration {
     }
 
     /// Says when that has begun.
-    #[doc(hidden)]
     pub fn set_since(&self, since: Moment) {
         self.shown.since.store(since.as_nanos(), Ordering::Relaxed);
     }
@@ -277,7 +267,6 @@ impl Cluster {
     }
 
     /// Passes a signal to the session of this role that has got its process ID at login. False if there is none.
-    #[doc(hidden)]
     #[must_use]
     pub fn signal_session(&self, role: &str, signal: Signal) -> bool {
         let (id, sessions) = (signal.process.to_be_bytes(), self.sessions());

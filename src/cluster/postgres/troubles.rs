@@ -95,7 +95,7 @@ impl Cluster {
     /// The problems that sessions have met.
     #[must_use]
     pub fn postgres_findings(&self) -> Vec<Finding> {
-        if !self.is_postgres() {
+        if !self.settings.is_postgres {
             return Vec::new();
         }
         let mut all = self.state.postgres.troubles.met.lock();

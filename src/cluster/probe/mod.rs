@@ -37,7 +37,7 @@ use bellwether_net::tcp::{self, ConnectOptions};
 use bellwether_net::tls::{Alpn, ClientTls};
 use bellwether_net::{Address, Io, SocketAddress, proxy_protocol};
 use bellwether_remote::Client;
-pub use bellwether_remote::grpc::{Call, GrpcReply};
+use bellwether_remote::grpc::{Call, GrpcReply};
 pub use grpc::HEALTH;
 
 /// Destination of a request.
@@ -92,7 +92,7 @@ impl EndpointCheck {
         Self {
             target: CheckTarget::of(cluster, endpoint),
             settings,
-            steps: cluster.check_steps(),
+            steps: cluster.settings.check_steps.clone(),
             drill: endpoint.state.drill.clone(),
         }
     }

@@ -3,7 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::fmt;
 
-use bellwether_config::cluster::{Cluster, LaterCluster};
+use bellwether_config::cluster::Cluster;
 use bellwether_config::listener::Listener;
 use bellwether_config::policy::Policy;
 use bellwether_config::route::Route;
@@ -355,12 +355,6 @@ impl Key {
             Noun::Cluster => !["endpoints", "discovery", "service"].contains(&self.top()),
             Noun::Listener => false,
         }
-    }
-
-    pub(super) fn is_later(&self) -> bool {
-        let rows = LaterCluster::table().rows;
-        rows.iter()
-            .any(|row| row.key == self.top() && block_in(&row.ty).is_none())
     }
 
     /// The block that has the key, which is added if there is none.

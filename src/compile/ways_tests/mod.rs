@@ -21,7 +21,9 @@ use super::test_pki::Authority;
 use super::{Compiled, compile, compile_changes, mesh};
 
 /// Keys of `defaults.cluster` that a followed Service takes, as docs/mesh.md lists them, and more if later keys join them.
-const OF_SERVICES: [&str; 10] = [
+const OF_SERVICES: [&str; 12] = [
+    "overload_protection",
+    "tenant",
     "load_balancing",
     "outlier_detection",
     "panic",
@@ -196,23 +198,7 @@ fn settings(Compiled { snapshot, plan }: &Compiled, route: &str, name: &str) -> 
     let cluster = snapshot.cluster_named(name).unwrap();
     let compiled = snapshot.routes.iter().find(|known| &*known.name == route);
     let probe = plan.probes.iter().find(|probe| &*probe.cluster == name);
-    let views = (
-        (
-            plan.written(name),
-            plan.keepalive(name),
-            plan.delays_readiness(name),
-        ),
-        (
-            plan.check_steps(name),
-            plan.name_servers(name),
-            plan.is_postgres(name),
-        ),
-    );
-    let text = format!(
-        "{compiled:?} {:?} {:?} {views:?} {probe:?}",
-        Blueprint::of(cluster),
-        cluster.options()
-    );
+    let text = format!("{compiled:?} {:?} {probe:?}", Blueprint::of(cluster));
     [route, name].iter().fold(without_state(&text), |text, name| {
         text.replace(&format!("\"{name}\""), "_")
             .replace(&format!("/{name}\""), "/_\"")
@@ -238,10 +224,8 @@ fn everything(compiled: &Compiled) -> String {
     let discovery = plan.discovery.iter().find(|task| &*task.cluster == "app");
     write!(
         text,
-        " {listener:?} {:?} {discovery:?} {:?} {:?}",
-        listener.options(),
-        snapshot.replication,
-        certificates
+        " {listener:?} {discovery:?} {:?} {:?}",
+        snapshot.replication, certificates
     )
     .unwrap();
     settings(compiled, "r", "app") + &without_state(&text)
@@ -356,7 +340,7 @@ fn compare_ways(
         compare("shown defaults", &wanted, all(lab.shown(&inherited)));
         let is_followed = match key.noun {
             Noun::Route => key.top() != "allow",
-            _ => OF_SERVICES.contains(&key.top()) || key.is_later(),
+            _ => OF_SERVICES.contains(&key.top()),
         };
         // A key that needs more than its own block, such as a leader, is not for a Service.
         if is_followed && let Ok([oracle, followed, shown]) = lab.followed(key, &with, &inherited) {

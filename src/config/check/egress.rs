@@ -7,7 +7,7 @@ use crate::diagnostic::{Diagnostic, Diagnostics};
 use crate::mesh::{EgressRule, Mesh};
 
 pub(super) fn check(mesh: &Mesh, out: &mut Diagnostics) {
-    for policy in mesh.later().egress.iter() {
+    for policy in mesh.egress.iter() {
         for rule in policy.allow.iter().flat_map(|rules| rules.iter()) {
             check_rule(rule, out);
             if rule.http.value && rule.ports.is_none() {

@@ -35,7 +35,7 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
                 warn("names", at, "this entry matches no connection", help, out);
             }
         }
-        if let Some(at) = empty(listener.later().accept_from.as_ref()) {
+        if let Some(at) = empty(listener.accept_from.as_ref()) {
             let effect = format!("listener `{}` accepts no connection", name.value);
             warn("accept_from", at, &effect, "fill it in, or remove the key", out);
         }

@@ -40,7 +40,6 @@ mod transactions;
 
 pub use agreement::same_registries;
 pub use empty::empty_condition;
-#[doc(hidden)]
 pub use empty::empty_path;
 pub use identity::{is_workload, misspelled_workloads};
 pub use kubernetes::is_label;
@@ -48,7 +47,6 @@ pub use mesh::is_plain_text_pattern;
 pub use rule_order::RuleOrder;
 pub use shadow::EVERYTHING;
 pub use surprises::surprises;
-#[doc(hidden)]
 pub use surprises::{captures, written_group};
 
 use super::Config;

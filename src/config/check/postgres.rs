@@ -93,7 +93,7 @@ fn keys(postgres: &ListenerPostgres, out: &mut Diagnostics) {
 
 /// An inherited minimum gives way to a smaller size, but one that stands beside its size contradicts it.
 fn pool_sizes(postgres: &ListenerPostgres, out: &mut Diagnostics) {
-    let Some(pool) = &postgres.later().pool.value else {
+    let Some(pool) = &postgres.pool.value else {
         return;
     };
     let maps = pool.databases.iter().chain(&pool.roles);
@@ -155,7 +155,7 @@ fn health_check(cluster: &Cluster, out: &mut Diagnostics) {
 }
 
 fn pool(postgres: &ListenerPostgres, cluster: &Cluster, out: &mut Diagnostics) {
-    let (name, pool) = (&postgres.cluster.value, &postgres.later().pool);
+    let (name, pool) = (&postgres.cluster.value, &postgres.pool);
     let (why, help) = match pool.value {
         Some(_) if !logs_in(cluster) => (
             "the proxy must read the catalog to track the state of a session",

@@ -12,6 +12,7 @@ use super::super::diagnostic::{Diagnostic, Diagnostics};
 use super::super::listener::Direction;
 use super::super::route::{Route, RouteMatch, ValueMatch};
 use super::super::table::{Many, Map, Sp, clip};
+use super::super::units::AddressItem;
 use super::candidates::{EarlierRoutes, matches_every_path};
 
 /// Number of routes above which the check is skipped, because routes that differ only in a condition without an index
@@ -154,9 +155,11 @@ fn covers(early: &RouteMatch, late: &RouteMatch) -> bool {
             str::eq_ignore_ascii_case,
         )
         && conditions(early.query.as_ref(), late.query.as_ref(), |a, b| a == b)
-        && subset(early.client_ip.as_ref(), late.client_ip.as_ref(), |a, b| {
-            a.0.contains(&b.0)
-        })
+        && subset(
+            early.client_ip.as_ref(),
+            late.client_ip.as_ref(),
+            |a, b| matches!((a, b), (AddressItem::Block(a), AddressItem::Block(b)) if a.contains(b)),
+        )
         && subset(early.peer.as_ref(), late.peer.as_ref(), |a, b| {
             spiffe::matches(a, b, b'/')
         })

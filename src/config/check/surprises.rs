@@ -394,7 +394,6 @@ fn written_variables(raw: &str) -> impl Iterator<Item = &str> {
 }
 
 /// True if the conditions have a `path_regex` with a capture group.
-#[doc(hidden)]
 #[must_use]
 pub fn captures(conditions: &RouteMatch) -> bool {
     let regex = conditions.path_regex.as_ref();
@@ -402,7 +401,6 @@ pub fn captures(conditions: &RouteMatch) -> bool {
 }
 
 /// The first reference to a capture group, such as `$1`, in a text as it stands in the file.
-#[doc(hidden)]
 #[must_use]
 pub fn written_group(raw: &str) -> Option<&str> {
     written_variables(raw).find(|variable| matches!(variable.as_bytes(), [b'$', b'1'..=b'9', ..]))

@@ -25,10 +25,6 @@ mod round_robin;
 mod tier;
 mod zone;
 
-use std::any::Any;
-use std::panic::{AssertUnwindSafe, RefUnwindSafe};
-use std::sync::Arc;
-
 pub use load::{Load, SavedLoad};
 pub use zone::ZoneSide;
 
@@ -143,7 +139,6 @@ pub struct Balancer {
     levels: Box<[PriorityMembers]>,
     /// Multiple of its share of the load above which a key passes its member over.
     load_bound: Option<f32>,
-    attachment: Option<AssertUnwindSafe<Arc<dyn Any + Send + Sync>>>,
 }
 
 /// Members of one priority.
@@ -224,7 +219,6 @@ impl Balancer {
             policy,
             levels,
             load_bound: None,
-            attachment: None,
         }
     }
 
@@ -236,24 +230,6 @@ impl Balancer {
             load_bound: factor,
             ..self
         }
-    }
-
-    /// Keeps a value for the owner of the balancer, which has no field to spare.
-    pub fn attach(&mut self, value: Arc<impl Any + Send + Sync + RefUnwindSafe>) {
-        self.attachment = Some(AssertUnwindSafe(value));
-    }
-
-    /// That value, if it is of this type.
-    #[inline]
-    #[must_use]
-    pub fn attachment<T: Any>(&self) -> Option<&T> {
-        self.attachment.as_ref()?.0.downcast_ref()
-    }
-
-    /// The same, to keep.
-    #[must_use]
-    pub fn shared_attachment<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        Arc::clone(&self.attachment.as_ref()?.0).downcast().ok()
     }
 
     /// Policy of the balancer.

@@ -419,7 +419,6 @@ impl Ejection {
 
     /// True if the head of a response shows that the endpoint has recovered, because it has only refused connections. Waiting
     /// for the end of a stream would keep a restarted server out for seconds.
-    #[doc(hidden)]
     #[must_use]
     pub fn is_ended_by_head(&self) -> bool {
         self.lock().is_for_connections
@@ -429,13 +428,6 @@ impl Ejection {
     #[must_use]
     pub fn is_silent(&self, now: Moment) -> bool {
         self.silences.load(Ordering::Relaxed) >= SILENT && self.standing(now) != EjectionStatus::In
-    }
-
-    /// True if the probe is left to a request that can move, for a moment: any other would be lost if the endpoint still hangs.
-    #[must_use]
-    pub fn awaits_read(&self, now: Moment) -> bool {
-        // Ordering: Relaxed, as in `standing`.
-        self.is_silent(now) && now < end_of(self.word.load(Ordering::Relaxed)).plus(PUT_OFF)
     }
 
     /// Records a good response to a request from before the ejection. True if that makes the probe due: the silence for

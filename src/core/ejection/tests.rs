@@ -67,16 +67,6 @@ fn a_test_never_ends_before_a_usual_response() {
 }
 
 #[test]
-fn the_probe_of_a_silent_endpoint_waits_a_second_for_a_read() {
-    let ejection = Ejection::new();
-    let due = out(&ejection, at(0)).until;
-    assert!(!ejection.awaits_read(due), "it has responded, if badly");
-    ejection.fell_silent(at(0));
-    assert!(ejection.awaits_read(due));
-    assert!(!ejection.awaits_read(due.plus(Duration::from_secs(1))));
-}
-
-#[test]
 fn who_fails_its_rehearsals_stays_out_for_at_most_twice_the_time() {
     let ejection = Arc::new(Ejection::new());
     out(&ejection, at(0));

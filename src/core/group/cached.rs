@@ -36,13 +36,13 @@ impl Provenance {
     /// Describes the response of `member`. `view` must be from before the request was sent, because the member may have moved
     /// on since it responded.
     #[must_use]
-    pub fn new(view: &LeaderKnowledge, member: Member, requested: Moment, interval: Duration) -> Self {
+    pub fn new(view: &LeaderKnowledge, member: Member, requested: Moment) -> Self {
         let is_trusted = view.trusted().contains(member) && !is_in_doubt(view);
         Self {
             at_least: view.member(member).and_then(|known| known.position.clone()),
             at_most: None,
             requested,
-            lag: (view.staleness(member, requested, interval)).map(|staleness| staleness.age()),
+            lag: (view.staleness(member, requested)).map(|staleness| staleness.age()),
             epoch: view.incumbent.filter(|_| is_trusted).map(|leader| leader.epoch),
         }
     }

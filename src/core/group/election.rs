@@ -312,7 +312,6 @@ impl Election {
 }
 
 /// Endpoints that have queried this proxy for their role, by their IDs. See L6.
-#[doc(hidden)]
 #[derive(Debug, Default)]
 pub struct RoleQueries {
     /// The first and the last query of each endpoint in the present epoch, if there was one.

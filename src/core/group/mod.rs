@@ -20,7 +20,6 @@
 //! executed is sent again. The proxy promotes no member: it believes a claim, or it does not.
 
 pub mod bytes;
-#[doc(hidden)]
 pub mod cached;
 pub mod consistency;
 mod delay;
@@ -36,7 +35,6 @@ pub mod routing;
 pub mod set;
 pub mod staleness;
 pub mod state;
-#[doc(hidden)]
 pub mod succession;
 pub mod token;
 pub mod view;

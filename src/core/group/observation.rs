@@ -42,12 +42,8 @@ pub enum ObservationSource {
     Etcd,
     /// A watch of a Kubernetes Lease.
     KubernetesLease,
-    /// A lock of Consul.
-    Consul,
     /// A lease in Redis.
     RedisLease,
-    /// ZooKeeper.
-    Zookeeper,
     /// A name that resolves to the leader.
     Dns,
     /// A beat that the endpoint pushed.
@@ -89,15 +85,6 @@ pub enum Role {
     Unknown,
 }
 
-/// Reported replication lag, where positions do not tell.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Lag {
-    /// Length of the lag.
-    Behind(Duration),
-    /// Time of the last write that the endpoint has, in milliseconds of the upstream's own clock.
-    LastWrite(u64),
-}
-
 /// Report about one endpoint.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Observation {
@@ -118,7 +105,7 @@ pub struct Observation {
     /// Leader, if that is another endpoint.
     pub leader_hint: Option<Member>,
     /// Reported replication lag.
-    pub lag: Option<Lag>,
+    pub lag: Option<Duration>,
     /// Reporter.
     pub source: ObservationSource,
     /// Weight of the report.
@@ -186,7 +173,7 @@ impl Observation {
 
 impl ObservationSource {
     /// Number of sources.
-    pub const COUNT: usize = 12;
+    pub const COUNT: usize = 10;
 
     /// Name in metrics and explanations.
     #[must_use]
@@ -197,9 +184,7 @@ impl ObservationSource {
             Self::GrpcProbe => "grpc_probe",
             Self::Etcd => "etcd",
             Self::KubernetesLease => "kubernetes_lease",
-            Self::Consul => "consul",
             Self::RedisLease => "redis_lease",
-            Self::Zookeeper => "zookeeper",
             Self::Dns => "dns",
             Self::Heartbeat => "heartbeat",
             Self::Responses => "responses",
@@ -215,9 +200,7 @@ impl ObservationSource {
             Self::Static
             | Self::Etcd
             | Self::KubernetesLease
-            | Self::Consul
             | Self::RedisLease
-            | Self::Zookeeper
             | Self::Dns
             | Self::Responses
             | Self::Fleet => false,
@@ -228,13 +211,9 @@ impl ObservationSource {
     #[must_use]
     pub const fn usual_authority(self) -> Authority {
         match self {
-            Self::Static
-            | Self::Etcd
-            | Self::KubernetesLease
-            | Self::Consul
-            | Self::RedisLease
-            | Self::Zookeeper
-            | Self::Fleet => Authority::Registry,
+            Self::Static | Self::Etcd | Self::KubernetesLease | Self::RedisLease | Self::Fleet => {
+                Authority::Registry
+            }
             // A DNS name is a copy of a decision, as old as its caches.
             Self::HttpProbe | Self::GrpcProbe | Self::Heartbeat | Self::Dns => Authority::SelfClaim,
             Self::Responses => Authority::Hint,

@@ -23,7 +23,6 @@ pub const GRACE: Duration = Duration::from_secs(5);
 
 /// Kind of what is open. Each ends when its member is gone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Open {
     /// A request without a response. A read also moves if its member no longer keeps the level, and another one does.
     Request,
@@ -37,7 +36,6 @@ pub enum Open {
 
 /// Result of a review.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verdict {
     /// Leave it open.
     Stay,

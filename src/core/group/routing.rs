@@ -458,7 +458,7 @@ impl LeaderRouting {
 mod tests {
     use super::super::consistency::{CapPreference, OnStale, ReadFrom, StalenessBound, Strong};
     use super::super::epoch::{Epoch, EpochKind};
-    use super::super::observation::{Lag, Role};
+    use super::super::observation::Role;
     use super::super::view::{GroupPhase, MemberView};
     use super::*;
 
@@ -483,7 +483,7 @@ mod tests {
     fn view(phase: GroupPhase) -> LeaderKnowledge {
         let member = |role, behind: u64| MemberView {
             role,
-            lag: Some((Lag::Behind(Duration::from_secs(behind)), at(100))),
+            lag: Some((Duration::from_secs(behind), at(100))),
             ..MemberView::default()
         };
         LeaderKnowledge {

@@ -11,10 +11,9 @@ use crate::reason::Reason;
 
 use super::epoch::Epoch;
 use super::lineage::{Coverage, Forks, Lineage};
-use super::observation::{Lag, Member, Role};
+use super::observation::{Member, Role};
 use super::position::Position;
 use super::set::Set;
-use super::staleness::reported;
 
 /// Leadership of a group, as far as it is known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -99,7 +98,7 @@ pub struct MemberView {
     /// Time before which every committed write is contained in the member's data.
     pub proven: Option<Moment>,
     /// Reported replication lag, and the time at which the member was asked.
-    pub lag: Option<(Lag, Moment)>,
+    pub lag: Option<(Duration, Moment)>,
 }
 
 /// Age of a member's data, and the kind of evidence for it.
@@ -201,7 +200,7 @@ impl LeaderKnowledge {
     ///
     /// Positions of the leader prove it; without positions, the member's own report is used.
     #[must_use]
-    pub fn staleness(&self, member: Member, now: Moment, interval: Duration) -> Option<Staleness> {
+    pub fn staleness(&self, member: Member, now: Moment) -> Option<Staleness> {
         let known = self.member(member)?;
         if self.leader_at(now).is_some_and(|leader| leader.member == member) {
             return Some(Staleness::Proven(Duration::ZERO));
@@ -209,17 +208,7 @@ impl LeaderKnowledge {
         if let Some(moment) = known.proven {
             return Some(Staleness::Proven(now.since(moment)));
         }
-        let (lag, asked) = known.lag?;
-        let behind = match lag {
-            Lag::Behind(lag) => lag,
-            Lag::LastWrite(write) => {
-                let (leader, leader_asked) = self.member(self.incumbent?.member)?.lag?;
-                let Lag::LastWrite(leader_write) = leader else {
-                    return None;
-                };
-                reported((asked, write), (leader_asked, leader_write), interval)
-            }
-        };
+        let (behind, asked) = known.lag?;
         Some(Staleness::Reported(behind.saturating_add(now.since(asked))))
     }
 

@@ -301,7 +301,6 @@ pub struct ReplicaCredit {
 
 /// What a replica's server error means.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ReplicaError {
     /// The instance serves other requests, so this one has probably tried to write.
     OfRequest,

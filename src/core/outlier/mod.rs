@@ -63,9 +63,7 @@ pub use evidence::{OutlierEvidence, Trouble};
 pub use outlier_detector::{
     Cap, Correlated, EjectionDecision, JudgedEndpoint, OutlierDetector, OutlierVerdict, SweepReport, Withheld,
 };
-#[doc(hidden)]
 pub use rejections::Disagreement;
-pub(crate) use rejections::OTHERS_SERVE;
 pub use rejections::{Rejection, RejectionEvidence, RequestPattern, ResponseSample};
 pub use stats::EndpointStats;
 

@@ -109,8 +109,6 @@ pub enum Withheld {
     Cap,
     /// No other endpoint is available.
     LastAvailable,
-    /// Too many endpoints fail together. The detector reports [`Withheld::Cap`] for that.
-    Correlated,
     /// The proxy itself is unwell.
     SelfHealth,
 }
@@ -122,7 +120,6 @@ impl Withheld {
         match self {
             Self::Cap => "max_ejection_percent",
             Self::LastAvailable => "last_available",
-            Self::Correlated => "correlated_failure",
             Self::SelfHealth => "self_health",
         }
     }
@@ -133,7 +130,6 @@ impl Withheld {
         match self {
             Self::Cap => "`max_ejection_percent` allows no more ejections",
             Self::LastAvailable => "no other endpoint is available",
-            Self::Correlated => "too many endpoints fail together",
             Self::SelfHealth => "the proxy itself is too slow to judge endpoints",
         }
     }
@@ -142,8 +138,7 @@ impl Withheld {
         match self {
             Self::Cap => 1,
             Self::LastAvailable => 2,
-            Self::Correlated => 3,
-            Self::SelfHealth => 4,
+            Self::SelfHealth => 3,
         }
     }
 }

@@ -23,9 +23,7 @@ pub(super) struct Rise {
 }
 
 /// A queue that keeps growing at a service, for operators.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq)]
-#[non_exhaustive]
 pub struct GrowingQueue {
     /// Time at which the responses began to get slower.
     pub since: Moment,

@@ -39,7 +39,6 @@ use std::sync::atomic::{AtomicU8, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-#[doc(hidden)]
 pub use self::{growth::GrowingQueue, operations::AbandonedOperation};
 
 use self::evidence::Wasted;
@@ -52,7 +51,6 @@ use crate::pages::Page;
 
 /// Number of requests that may wait unless `max_queue` is explicit. They would otherwise wait at the server, where each of them
 /// would cost a connection too, and a full queue refuses clients that might have been served.
-#[doc(hidden)]
 pub const DEFAULT_QUEUE: u32 = 65_536;
 /// Least time between two samples of a healthy service.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(50);
@@ -124,21 +122,18 @@ impl Source {
     }
 
     /// Marks a request that is never held back, because a slow service would still execute it after its client has left.
-    #[doc(hidden)]
     #[must_use]
     pub const fn exempt(self, is_exempt: bool) -> Self {
         Self { is_exempt, ..self }
     }
 
     /// The operation.
-    #[doc(hidden)]
     #[must_use]
     pub const fn page(self) -> Page {
         self.page
     }
 
     /// The place of such requests in a fair queue.
-    #[doc(hidden)]
     #[must_use]
     pub const fn flow(self) -> Flow {
         Flow::new(self.page, self.client)
@@ -147,7 +142,6 @@ impl Source {
 
 /// How an attempt has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AttemptEnd {
     /// A good response has begun.
     Success,
@@ -171,7 +165,6 @@ pub struct Slot {
 
 /// What a request may do.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Admission {
     /// It is not limited.
     Free,
@@ -180,14 +173,11 @@ pub enum Admission {
     /// It has to wait.
     Wait,
     /// It has to wait, and must not keep the requests for other operations from asking.
-    #[doc(hidden)]
     HeldBack,
 }
 
 /// What becomes of a request that waits for a slot.
-#[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Review {
     /// It is no longer limited.
     Send,
@@ -199,7 +189,6 @@ pub enum Review {
 
 /// The state of an engaged protection, for operators.
 #[derive(Debug, Clone, Copy, PartialEq)]
-#[non_exhaustive]
 pub struct Report {
     /// Time at which the protection engaged.
     pub since: Moment,
@@ -216,7 +205,6 @@ pub struct Report {
     /// Requests per second that were shed, or whose clients left the queue.
     pub shed: f32,
     /// Estimated number of workers of each endpoint.
-    #[doc(hidden)]
     pub workers: u32,
 }
 
@@ -288,7 +276,6 @@ impl Protection {
     }
 
     /// Records an abandoned attempt only for [`Self::abandoned_operations`], where the protection is turned off.
-    #[doc(hidden)]
     pub fn observe(
         &self,
         (sent, source): (Sent, Source),
@@ -300,14 +287,12 @@ impl Protection {
     }
 
     /// Tells the method and path of an operation whose attempt has just been abandoned.
-    #[doc(hidden)]
     pub fn name_operation(&self, source: Source, method: &str, path: &str, now: Moment) {
         let name = || crate::breaker::operation_name(method, path);
         self.with_state(now, |state| state.operations.name(source.page, name));
     }
 
     /// The operations whose clients all give up.
-    #[doc(hidden)]
     #[must_use]
     pub fn abandoned_operations(&self, now: Moment) -> Vec<AbandonedOperation> {
         if self.state.get().is_none() {
@@ -317,7 +302,6 @@ impl Protection {
     }
 
     /// The queue of the service, if it keeps growing.
-    #[doc(hidden)]
     #[must_use]
     pub fn growing_queue(&self, now: Moment) -> Option<GrowingQueue> {
         self.state.get()?;
@@ -355,7 +339,6 @@ impl Protection {
     }
 
     /// Decides what becomes of a request that has been waiting for a slot since it `arrived`.
-    #[doc(hidden)]
     #[must_use]
     pub fn review(&self, source: Source, arrived: Moment, now: Moment) -> Review {
         self.with_state(now, |state| match &state.episode {

@@ -39,9 +39,7 @@ pub(super) struct Operation {
 }
 
 /// An operation whose clients all give up, for operators.
-#[doc(hidden)]
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct AbandonedOperation {
     /// Method and path pattern.
     pub name: String,

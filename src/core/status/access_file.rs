@@ -7,7 +7,6 @@ use super::words::one_line;
 
 /// What the proxy does about the unusable part of an access file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AccessFallback {
     /// The other lines apply, and the unusable ones admit nobody.
     SkipsLines,

@@ -5,7 +5,6 @@ use super::words::{listed, shell_word};
 use crate::outlier::{Disagreement, Rejection, RejectionEvidence};
 
 /// Reports a disagreement among the endpoints of a cluster.
-#[doc(hidden)]
 #[must_use]
 pub fn endpoints_disagree(cluster: &str, disagreement: &Disagreement) -> Finding {
     let Disagreement {
@@ -44,7 +43,6 @@ pub fn endpoints_disagree(cluster: &str, disagreement: &Disagreement) -> Finding
 
 /// Corrects the advice for a cluster whose writes are copied, if some of its stores cannot find what others have. They may have
 /// lost their data, but an expired entry or another proxy's late write looks the same, so the operator has to decide.
-#[doc(hidden)]
 pub fn suspect_lost_data(
     findings: &mut [Finding],
     cluster: &str,

@@ -108,19 +108,13 @@ pub struct ClusterFacts {
 
 /// State of an endpoint that is out of service, or fails all attempts.
 #[derive(Debug, Clone, Default)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "facts, which no state machine connects"
-)]
 pub struct EndpointFacts {
     /// Address of the endpoint.
     pub address: String,
     /// Trouble in words that can follow the address: `responds with 503`.
     pub trouble: String,
-    /// True if the trouble is a failed TLS handshake.
-    pub fails_tls: bool,
-    /// True if it is a connection that was not accepted in time.
-    pub connects_late: bool,
+    /// Kind of the trouble.
+    pub kind: TroubleKind,
     /// True if it hangs.
     pub hangs: bool,
     /// True if the failures are old, and no attempt has confirmed or ended them.
@@ -131,6 +125,22 @@ pub struct EndpointFacts {
     pub next_test: Option<Moment>,
     /// Time for which a test request has been due while the cluster had traffic.
     pub test_due_for: Duration,
+}
+
+/// The kinds of an endpoint's trouble that have advice of their own.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum TroubleKind {
+    /// The TLS handshake fails.
+    Tls,
+    /// Connections are not accepted in time.
+    ConnectsLate,
+    /// It rejects the requests that other endpoints serve.
+    Rejects,
+    /// It closes connections without a response.
+    ClosesUnanswered,
+    /// Any other.
+    #[default]
+    Other,
 }
 
 /// State of a cluster in which no leader takes writes.

@@ -15,7 +15,6 @@ pub(super) const CACHE_STALE: &str = "cache_stale";
 
 /// A response that is not what its route is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Harm {
     /// The fixed page of `fallback`.
     FallbackPage,
@@ -26,10 +25,8 @@ pub enum Harm {
     /// No file, because a symbolic link leads out of the folder.
     LinkLeadsOut,
     /// A cached response in place of an error.
-    #[doc(hidden)]
     StaleResponse,
     /// A response that was not stored, on a route whose cache has never stored one.
-    #[doc(hidden)]
     NothingCached,
 }
 

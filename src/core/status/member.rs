@@ -182,7 +182,7 @@ impl<'a> GroupReview<'a> {
             return Some(Trouble::Stopped(lasted(&watch.stays)));
         }
         let is_level = known.position.is_some() && watch.stays.is_none();
-        let staleness = self.view.staleness(member, report.sent_at, self.interval);
+        let staleness = self.view.staleness(member, report.sent_at);
         let behind = staleness.map_or(lasted(&watch.lacks), Staleness::age);
         if !is_level && behind >= FAR_BEHIND + self.interval {
             return Some(Trouble::FarBehind(behind));

@@ -46,17 +46,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub use access_file::{AccessFallback, AccessFileProblem};
 pub use acme::DueCertificate;
-#[doc(hidden)]
 pub use called::{CalledFacts, EgressNote, judge_called};
-#[doc(hidden)]
 pub use disagreement::{endpoints_disagree, suspect_lost_data};
 pub use drill::{drill_finding, mark_drilled};
 pub use dropped::{Dropped, Tally};
-#[doc(hidden)]
 pub use empty_path::empty_path;
 pub use facts::{
     BreakerFacts, ClusterFacts, EndpointFacts, FailureCounts, GRPC_ERROR, LeaderFacts, NO_RESPONSE, PRESENT,
-    RouteFacts,
+    RouteFacts, TroubleKind,
 };
 pub use finding::{Finding, Impact};
 pub use harm::{Harm, RecentHarm, hanging_requests, judge_by_clients};
@@ -69,17 +66,11 @@ pub use loss::{Loss, is_failure, is_rejection};
 pub use member::{GroupReview, MemberWatch};
 pub use mesh::MeshNotice;
 pub use notice::Notice;
-pub use overload::add_overload;
-#[doc(hidden)]
-pub use overload::{add_abandoned, add_growing_queue, name_holders};
+pub use overload::{add_abandoned, add_growing_queue, add_overload, name_holders};
 pub use postgres::PostgresTrouble;
 pub use protection::Protection;
 pub use recurring::{Recurrence, recurring_errors};
-#[doc(hidden)]
-pub use rejected::is_often_rejected;
-pub use rejected::{RejectedConnections, RejectedRequests};
-#[doc(hidden)]
-pub use service::CLOSES_UNANSWERED;
+pub use rejected::{RejectedConnections, RejectedRequests, is_often_rejected};
 pub use silence::{Activity, Hang, SilenceWatch};
 pub use source::SourceTrouble;
 pub use untrusted::UntrustedProxy;

@@ -55,7 +55,6 @@ pub fn add_overload(findings: &mut Vec<Finding>, cluster: &str, service: &str, r
 }
 
 /// Adds the problem of a queue that keeps growing, unless it has already become an overload.
-#[doc(hidden)]
 pub fn add_growing_queue(findings: &mut Vec<Finding>, cluster: &str, service: &str, queue: &GrowingQueue) {
     let overload = format!("service/{service}");
     if (findings.iter()).any(|finding| finding.id == overload && finding.cause == "service_overloaded") {
@@ -87,7 +86,6 @@ pub fn add_growing_queue(findings: &mut Vec<Finding>, cluster: &str, service: &s
 }
 
 /// Adds the problem of operations whose clients all give up, unless the whole service is known to fail.
-#[doc(hidden)]
 pub fn add_abandoned(
     findings: &mut Vec<Finding>,
     cluster: &str,
@@ -133,7 +131,6 @@ pub fn add_abandoned(
 }
 
 /// Adds `holders`, the sentences that say who holds most slots of a cluster, to the problem of its failing requests.
-#[doc(hidden)]
 pub fn name_holders(findings: &mut [Finding], cluster: &str, service: &str, holders: &str) {
     let ids = [
         format!("service/{service}"),

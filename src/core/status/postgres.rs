@@ -7,7 +7,6 @@ const POOL_REMEDY: &str = "Look for long-running or idle transactions with `bell
 
 /// Kind of a problem, each with another subject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum PostgresTrouble {
     /// The server would admit a role without a password, and the proxy cannot check one.
     Trust,

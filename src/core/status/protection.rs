@@ -6,7 +6,6 @@ use super::words::counted;
 
 /// A protection that acts at present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Protection {
     /// Failures have opened a circuit breaker.
     Breaker,
@@ -71,7 +70,6 @@ impl Protection {
 
     /// What would happen with the setting `off`, in a sentence. A setting is never shown without this, because a protection that
     /// acts may be all that keeps the service up.
-    #[doc(hidden)]
     #[must_use]
     pub fn without(self, off: &str) -> String {
         let effect = match self {

@@ -2,20 +2,16 @@
 
 use std::time::Duration;
 
-use super::facts::{BreakerFacts, ClusterFacts, EndpointFacts, FailureCounts, RouteFacts};
+use super::facts::{BreakerFacts, ClusterFacts, EndpointFacts, FailureCounts, RouteFacts, TroubleKind};
 use super::finding::{Finding, Impact};
 use super::loss::{FailureKind, Loss};
 use super::silence;
 use super::words::{counted, listed, span};
 use crate::breaker::BreakerState;
-use crate::outlier::OTHERS_SERVE;
 use crate::reason::{Reason, TerminatedBy};
 
 /// Cause of failures that nothing more specific explains.
 pub(super) const REQUESTS_FAIL: &str = "requests_fail";
-/// Trouble of an endpoint that accepts connections and closes them unanswered.
-#[doc(hidden)]
-pub const CLOSES_UNANSWERED: &str = "closes connections without a response";
 /// Least number of failures in ten seconds with which a problem begins.
 const LEAST_FAILURES: u64 = 3;
 /// Share of a route's requests, in percent, whose failure begins a problem.
@@ -177,7 +173,11 @@ fn down(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
         true => Impact::Waiting,
         false => impact,
     };
-    let finding = match cluster.troubled.iter().all(|endpoint| endpoint.fails_tls) {
+    let finding = match cluster
+        .troubled
+        .iter()
+        .all(|endpoint| endpoint.kind == TroubleKind::Tls)
+    {
         true => Finding::new(
             "tls_failed",
             name,
@@ -441,26 +441,21 @@ fn advice(cluster: &ClusterFacts) -> String {
         [only] => &only.address,
         _ => &cluster.name,
     };
-    let closes_unanswered = |endpoint: &EndpointFacts| endpoint.trouble.contains(CLOSES_UNANSWERED);
-    match cluster.troubled.iter().any(|endpoint| endpoint.fails_tls) {
+    let has = |kind| cluster.troubled.iter().any(|endpoint| endpoint.kind == kind);
+    match has(TroubleKind::Tls) {
         true => format!(
             "Check that the cluster's `tls` settings match the certificate and the port of {subject}."
         ),
-        false if cluster.troubled.iter().any(|endpoint| endpoint.connects_late) => {
+        false if has(TroubleKind::ConnectsLate) => {
             advice_against(FailureKind::Lost(Loss::Ended(Reason::ConnectTimeout)), subject)
         }
-        false
-            if cluster
-                .troubled
-                .iter()
-                .any(|endpoint| endpoint.trouble.contains(OTHERS_SERVE)) =>
-        {
+        false if has(TroubleKind::Rejects) => {
             format!(
                 "Look at the log of {subject}, and compare versions, configuration and secrets with the other endpoints. \
                  Traffic returns automatically once it serves any request."
             )
         }
-        false if !cluster.succeeds && cluster.troubled.iter().any(closes_unanswered) => {
+        false if !cluster.succeeds && has(TroubleKind::ClosesUnanswered) => {
             advice_against(FailureKind::Lost(Loss::Ended(Reason::UpstreamReset)), subject)
         }
         false if cluster.is_in_panic && cluster.succeeds => {

@@ -152,7 +152,7 @@ fn the_advice_against_a_timeout_names_its_key() {
         assert!(advice.contains(key), "{advice}");
     }
     let mut down = app(2, 100);
-    down.clusters[0].troubled[0].connects_late = true;
+    down.clusters[0].troubled[0].kind = TroubleKind::ConnectsLate;
     assert!(judge(&down)[0].you.contains("raise `connect_timeout`"));
 }
 

@@ -10,7 +10,6 @@ use super::{EndpointSlice, Pod};
 
 /// What an entry describes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum EntryKind {
     /// Addresses and sidecar of a pod.
     Pod,
@@ -53,7 +52,6 @@ impl EntryKind {
 
 /// An object, with only the fields that sidecars read.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Entry {
     /// Without spaces, as all names of Kubernetes are.
     pub key: String,

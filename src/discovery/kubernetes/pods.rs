@@ -341,7 +341,6 @@ impl Pod {
     }
 
     /// Name of what has made the pod, by the labels that Kubernetes gives the pods of each kind.
-    #[doc(hidden)]
     pub fn workload(&self) -> &str {
         let name = self.name();
         let made = if let Some(hash) = self.label("pod-template-hash") {

@@ -37,7 +37,6 @@ pub struct Told {
 
 /// The pod at an address.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct KnownPod {
     /// `NAME.NAMESPACE`
     pub name: String,
@@ -158,7 +157,6 @@ impl Told {
     }
 
     /// The name of the first Service in this namespace that has this port of a pod. It reads all slices of the namespace.
-    #[doc(hidden)]
     pub fn service_leading_to(&self, namespace: &str, address: SocketAddr) -> Option<String> {
         let mention = format!("\"{}\"", address.ip());
         let prefix = EntryKind::Slice.key(namespace, "");

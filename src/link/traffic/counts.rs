@@ -12,7 +12,6 @@ const MAX_BUCKETS: usize = 65;
 /// How calls have ended.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Outcomes {
     /// All calls.
     pub requests: u64,
@@ -72,7 +71,6 @@ impl Outcomes {
 /// Calls with their retries and response times.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Counts {
     /// How they have ended.
     pub outcomes: Outcomes,
@@ -143,7 +141,6 @@ impl Latency {
     }
 
     /// Number of responses.
-    #[doc(hidden)]
     pub fn count(&self) -> u64 {
         self.0
             .iter()

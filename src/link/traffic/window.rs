@@ -22,7 +22,6 @@ const STANDING: Duration = Duration::from_secs(30);
 /// The calls of one row.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Activity {
     /// The calls in the window.
     pub recent: Counts,
@@ -54,7 +53,6 @@ impl Activity {
     }
 
     /// True if the last call is so recent that its failure would still describe the present.
-    #[doc(hidden)]
     pub const fn is_fresh(&self) -> bool {
         self.idle_seconds < STANDING.as_secs()
     }

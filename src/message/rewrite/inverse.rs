@@ -41,7 +41,6 @@ impl InverseRewrite {
 impl Rewrite {
     /// The ways back for a route that matches by these `prefixes`. A regex is reversed if its substitution has exactly one capture.
     /// A [fixed path](Self::fixed_path) keeps nothing of the request's path, so it has no way back.
-    #[doc(hidden)]
     #[must_use]
     pub fn inverses(&self, prefixes: &[String]) -> Vec<InverseRewrite> {
         match self.path.as_ref().map(|path| &path.0) {
@@ -65,7 +64,6 @@ impl Rewrite {
     }
 
     /// The path that replaces that of every request, if there is one.
-    #[doc(hidden)]
     #[must_use]
     pub fn fixed_path(&self) -> Option<&str> {
         match &self.path.as_ref()?.0 {
@@ -75,7 +73,6 @@ impl Rewrite {
     }
 
     /// The text with which every rewritten path begins.
-    #[doc(hidden)]
     #[must_use]
     pub fn fixed_start(&self) -> String {
         match self.path.as_ref().map(|path| &path.0) {

@@ -7,7 +7,6 @@
 
 mod inverse;
 
-#[doc(hidden)]
 pub use inverse::InverseRewrite;
 
 use regex_automata::meta;

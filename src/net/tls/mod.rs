@@ -51,7 +51,6 @@ pub use client::{ClientSettings, ClientTls, Identity, forget_system_roots};
 pub use client_rules::{ChainLimits, ClientRules};
 pub use client_verifier::check_revocation_lists;
 pub use hello::read_server_name;
-#[doc(hidden)]
 pub use hello::{Progress as NameProgress, server_name_in};
 pub use mesh::{MESH_CONNECTED, MeshTls, Opening, Sidecar};
 pub use names::NamePattern;

@@ -73,7 +73,6 @@ impl Wish {
     }
 
     /// The same, preferably with a connection that suits this.
-    #[doc(hidden)]
     #[must_use]
     pub const fn preferring(self, affinity: Affinity) -> Self {
         Self { affinity, ..self }
@@ -88,7 +87,6 @@ impl Wish {
 
 /// A place in the pool. It ends with [`Pool::give`] or [`Pool::release`].
 #[derive(Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Grant<C> {
     /// Nobody else has had it since this session.
     Own(C),
@@ -236,7 +234,6 @@ impl<C> Pool<C> {
     }
 
     /// Puts a waiting session first. If it `has_waited`, it may also open a connection beyond the size, unless the server is full.
-    #[doc(hidden)]
     pub fn hurry(&mut self, session: u64, has_waited: bool) {
         let index = self
             .waiting
@@ -294,7 +291,6 @@ impl<C> Pool<C> {
     }
 
     /// The same for a connection that suits some sessions better than others.
-    #[doc(hidden)]
     #[must_use]
     pub fn give_with(
         &mut self,
@@ -385,7 +381,6 @@ impl<C> Pool<C> {
 
     /// Takes out the connections that are of no use, and those beyond `least` that have been free for the `idle` time. To be called a
     /// few times a second.
-    #[doc(hidden)]
     #[must_use]
     pub fn expire(
         &mut self,

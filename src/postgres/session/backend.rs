@@ -48,7 +48,6 @@ impl Backend {
     }
 
     /// The hash of the only schemas under which it can run certain functions, if it has run one.
-    #[doc(hidden)]
     #[must_use]
     pub const fn types(&self) -> Option<u64> {
         self.traces.types()

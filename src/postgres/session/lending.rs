@@ -28,7 +28,6 @@ const PREPARING: Duration = Duration::from_millis(100);
 
 /// What keeps a session at its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Bond {
     /// A temporary object.
     Temporary,
@@ -48,7 +47,6 @@ pub enum Bond {
 
 /// Whether a session gives its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Offer {
     /// Yes: [`Session::lend`].
     Now,
@@ -66,7 +64,6 @@ pub enum Offer {
 
 /// Circumstances under which another session waits.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Demand {
     /// Time since the last bytes from or to the client.
     pub idle: Duration,
@@ -80,7 +77,6 @@ pub struct Demand {
 
 /// Where a client asks for the ID of its last row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Recall {
     /// After a write that has stood alone, and has told it nothing.
     #[default]
@@ -123,7 +119,7 @@ impl Session {
         Self {
             primary: None,
             lending: Some(Box::default()),
-            ..Self::new(told, false)
+            ..Self::new(told)
         }
     }
 

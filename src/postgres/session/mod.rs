@@ -97,7 +97,6 @@ pub enum Loss {
 
 /// What holds outside the session at one moment.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Conditions<'a> {
     /// Names of the database, as last loaded.
@@ -118,7 +117,6 @@ pub struct Conditions<'a> {
     /// True if the names are newer than the session's last [`News::is_ahead`], although a migration may go on outdating them.
     pub has_caught_up: bool,
     /// The time, counted from any moment that is the same for all sessions of a pool.
-    #[doc(hidden)]
     pub now: Duration,
 }
 
@@ -166,7 +164,6 @@ impl<'a> Conditions<'a> {
 
 /// What others must learn before the client gets its next bytes.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct News {
     /// Reads, each with the reason why it went to the primary, if it did.
@@ -188,10 +185,8 @@ pub struct News {
     /// What has kept one of the reads on the primary, if an operator can remove that.
     pub hindrance: Option<Hindrance>,
     /// The client has sent this signal, which may be for another session of the pool.
-    #[doc(hidden)]
     pub signal: Option<Signal>,
     /// The number of requests that servers have answered, and of those that have ended a transaction.
-    #[doc(hidden)]
     pub answers: (u32, u32),
 }
 
@@ -206,7 +201,6 @@ impl News {
 
 /// A needless cause for a read on the primary.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Hindrance {
     /// This name is or calls a function that only reads, but is declared volatile.
     Volatile(String),
@@ -261,7 +255,7 @@ pub struct Session {
 impl Session {
     /// Begins after the primary's first `ReadyForQuery`. Whether it uses replicas, the [`Conditions`] say.
     #[must_use]
-    pub fn new(primary: Greeting, _uses_replicas: bool) -> Self {
+    pub fn new(primary: Greeting) -> Self {
         let state = SessionState::new(primary.clone());
         Self {
             client: Peer::default(),
@@ -299,7 +293,6 @@ impl Session {
     }
 
     /// Takes note that new connections get other defaults than it has, so that it has to take its settings along.
-    #[doc(hidden)]
     pub const fn keep_old_defaults(&mut self) {
         self.state.has_old_defaults = true;
     }
@@ -597,7 +590,6 @@ impl Session {
     }
 
     /// Takes note that the server has acted on the last [cancel](Self::cancel), so that this can hit no later statement.
-    #[doc(hidden)]
     pub fn cancel_arrived(&mut self, role: Role) {
         if let Some(link) = self.link(role) {
             link.record(Trace::CancelArrived);

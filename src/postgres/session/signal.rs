@@ -22,13 +22,11 @@ pub(super) enum Signalling {
 
 impl Session {
     /// Says that the shell has found the session for the signal in the news. Either way it has to advance this session again.
-    #[doc(hidden)]
     pub const fn confirm_signal(&mut self) {
         self.signalling = Signalling::Delivered;
     }
 
     /// True if the request that waits for a connection sends a signal, which may be what frees one.
-    #[doc(hidden)]
     pub fn waits_to_signal(&mut self, conditions: &Conditions<'_>) -> bool {
         let input = std::mem::take(&mut self.client.input);
         let signals = matches!(Message::first(&input, PIECE), Ok(Some(first)) if first.missing() == 0

@@ -128,11 +128,6 @@ impl Statement {
         Target::Statement(name).write(out, Command::Describe);
     }
 
-    /// Its SQL, unless that was too long to be kept.
-    pub(super) fn text(&self) -> &[u8] {
-        self.parse.as_deref().map_or(&[], |parse| text_and_types(parse).0)
-    }
-
     /// True if the client knows any of its types.
     pub(super) fn is_described(&self) -> bool {
         self.shape.iter().any(|known| known.get().is_some())

@@ -60,7 +60,6 @@ impl Link {
 
 impl Session {
     /// The hash of the schemas in its search path, if it has needed to know them.
-    #[doc(hidden)]
     #[must_use]
     pub const fn schemas(&self) -> Option<u64> {
         self.state.schemas.hash()

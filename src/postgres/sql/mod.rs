@@ -30,7 +30,6 @@ use crate::effects::{
 
 /// Why a read goes to the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Obstacle {
     /// The listener's level is `leader`.
     Consistency,
@@ -437,7 +436,6 @@ fn wish(comment: &str) -> Effects {
 
 /// What a statement means for its session, in words.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Verdict {
     /// Why it needs the primary; none for a read that a replica can answer.
     pub needs_primary: Option<String>,

@@ -17,7 +17,7 @@ use crate::request::Request;
 use crate::request::cx::RequestCx;
 use bellwether_headers::Headers;
 use bellwether_message::replay::StoredContent;
-use bellwether_snapshot::options::BufferSpace;
+use bellwether_snapshot::files::BufferSpace;
 
 /// Buffers the body and gives it a length. A gRPC call and an upgrade may go on until they get a response, so they pass.
 pub(crate) async fn read(

@@ -14,7 +14,7 @@ use super::spool::Spool;
 use crate::disk;
 use crate::forward::body::Body;
 use bellwether_message::replay::StoredContent as _;
-use bellwether_snapshot::options::BufferSpace;
+use bellwether_snapshot::files::BufferSpace;
 use bellwether_wire::{BodyError, Content as _, Spliced};
 
 /// Greatest file of one response.

@@ -14,7 +14,7 @@ use bytes::{Bytes, BytesMut};
 use super::IN_MEMORY;
 use crate::disk::{Disk, DiskCall};
 use bellwether_message::replay::StoredContent;
-use bellwether_snapshot::options::BufferSpace;
+use bellwether_snapshot::files::BufferSpace;
 
 // Ordering: Relaxed; a lone count.
 static ON_DISK: AtomicU64 = AtomicU64::new(0);

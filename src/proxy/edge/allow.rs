@@ -143,7 +143,7 @@ pub(crate) async fn check(
                 edge.is_allowed = true;
                 // A slow login must not use up the service's time, and count against it.
                 cx.upstream.began = cx.worker.tools.wheel.now();
-                if rule.networks.0.is_some() {
+                if rule.networks.restricts() {
                     note_untrusted_proxy(request, cx, rules, headers);
                 }
                 return Ok(());
@@ -163,7 +163,7 @@ fn note_untrusted_proxy(request: &Request<'_>, cx: &RequestCx, rules: &[AccessRu
     let Some(client) = cx.view.trusted().ignored_client(&cx.view.hop, headers) else {
         return;
     };
-    let lists_it = |rule: &AccessRule| rule.networks.0.is_some() && rule.networks.admit_indexed(client);
+    let lists_it = |rule: &AccessRule| rule.networks.restricts() && rule.networks.admit(client);
     if !rules.iter().any(lists_it) {
         let seen = UntrustedProxy::new(cx.client_ip, client, cx.started);
         request.route.metrics.note_untrusted_proxy(seen);
@@ -184,7 +184,7 @@ async fn try_rule(
     rule: &AccessRule,
     headers: &Headers,
 ) -> Result<VerifiedClient, AccessRefusal> {
-    if !rule.admits_indexed(cx.client_ip, cx.view.facts.peer.as_deref()) {
+    if !rule.admits_connection(cx.client_ip, cx.view.facts.peer.as_deref()) {
         return Err(AccessRefusal::Address);
     }
     let mut verified = VerifiedClient::default();

@@ -3,8 +3,7 @@
 //! Invariant: a client that `allow` has not admitted gets no page, because the page is content of the route.
 
 use bellwether_core::Reason;
-use bytes::Bytes;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use http::{HeaderMap, HeaderName};
 
 use crate::forward::response_head::ClientResponse;
 use crate::request::cx::RequestCx;
@@ -47,13 +46,12 @@ pub(crate) fn replace(
         }
     };
     let has_page = edge.is_allowed && page.statuses.iter().any(|range| range.contains(&status.as_u16()));
-    let is_for_all = !cx.is_grpc && route.options().is_some_and(|options| options.has_page_for_all);
+    let is_for_all = !cx.is_grpc && page.is_for_all;
     if !has_page || !(edge.wants_html || is_for_all) {
         return has_page;
     }
     let mut response = direct.response_with(&Headers::new(), &cx.template_values(), cx.request_values());
     direct.stand_in_for(status, None, &mut response);
-    complete(page, status, &mut response);
     let original = original.to_map();
     let kept = original
         .iter()
@@ -67,19 +65,6 @@ pub(crate) fn replace(
         Err(reason) => cx.end(reason),
     }
     !is_for_all
-}
-
-/// Applies what a snapshot that a program has built by hand says here. A compiled page knows its status and type itself.
-fn complete(page: &ErrorPage, status: StatusCode, response: &mut Response<Bytes>) {
-    if page.keeps_status {
-        *response.status_mut() = status;
-    }
-    if page.is_html {
-        response.headers_mut().insert(
-            header::CONTENT_TYPE,
-            HeaderValue::from_static("text/html; charset=utf-8"),
-        );
-    }
 }
 
 /// True for headers that tell the client what to do next, and do not describe the replaced body.

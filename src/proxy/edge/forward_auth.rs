@@ -22,8 +22,8 @@ use bellwether_message::request_field::{RequestField, RequestValues};
 use bellwether_message::request_id::REQUEST_ID;
 use bellwether_message::sign_in::SignInPage;
 use bellwether_message::template::TemplateValues;
+use bellwether_snapshot::edge::LoginQuestion;
 use bellwether_snapshot::edge::LoginService;
-use bellwether_snapshot::options::LoginQuestion;
 use bellwether_wire::{ReceivedRequest, RequestBody};
 
 /// Greatest size of a login service's response in bytes.
@@ -97,7 +97,7 @@ fn question(
     }
     headers.insert(PRIORITY, HeaderValue::from_static(request.route.priority.name()));
     headers.insert(REQUEST_ID, cx.request_id.to_value());
-    let special = request.route.question_to(login);
+    let special = login.question.as_ref();
     if let Some(LoginQuestion { headers: edits, .. }) = special {
         // The fields describe the same reading of the request as `x-forwarded-*`.
         let values = TemplateValues {

@@ -31,7 +31,7 @@ use bellwether_message::compression::{BodyEncoder, CompressionRules};
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::{cors, etag, list, reverse};
 use bellwether_snapshot::edge::EdgeRules;
-use bellwether_snapshot::options::BufferSpace;
+use bellwether_snapshot::files::BufferSpace;
 use bellwether_wire::Reply;
 
 /// Future of [`guard`]. A trait object, so that none of its code becomes part of every request's future.
@@ -87,19 +87,17 @@ pub(crate) fn conclude<'v>(
     let mut buffer = None;
     if let Some(head) = outcome.as_mut().ok().and_then(ClientResponse::head_of_service) {
         edits.cookies.extend(sticky::new_cookie(cx));
-        if let Some(options) = route.options() {
-            let headers = &mut head.headers;
-            if options.has_https_redirects && cx.edge.as_ref()?.scheme == Scheme::Https {
-                reverse::redirect_to_https(headers);
-            }
-            let is_refused = headers
-                .get("x-accel-buffering")
-                .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"no"));
-            buffer = options
-                .response_buffer
-                .as_ref()
-                .filter(|_| !cx.is_grpc && !is_refused);
+        let headers = &mut head.headers;
+        if rules.has_https_redirects && cx.edge.as_ref()?.scheme == Scheme::Https {
+            reverse::redirect_to_https(headers);
         }
+        let is_refused = headers
+            .get("x-accel-buffering")
+            .is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"no"));
+        buffer = rules
+            .response_buffer
+            .as_ref()
+            .filter(|_| !cx.is_grpc && !is_refused);
     }
     if let Some(page) = &rules.error_page {
         edits.depends_on_accept = error_page::replace(cx, route, page, outcome);

@@ -21,11 +21,11 @@ use crate::request::{Request, further};
 use bellwether_headers::Headers;
 use bellwether_route::RequestView;
 use bellwether_snapshot::file_aliases::FileAlias;
-use bellwether_snapshot::options::FileRules;
+use bellwether_snapshot::files::FileRules;
 
 /// True if a restriction of the request's listener can apply to one URL of a file and not to another.
 pub(super) fn can_matter(request: &Request<'_>) -> bool {
-    (request.view.listener()).is_some_and(|listener| listener.options().served_folders.is_some())
+    (request.view.listener()).is_some_and(|listener| listener.served_folders.is_some())
 }
 
 /// The restricted URLs that lead to a file, one for each route.

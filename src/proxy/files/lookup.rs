@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use bellwether_headers::Headers;
 use bellwether_message::list;
 use bellwether_snapshot::file_aliases::COPIES;
-use bellwether_snapshot::options::{Charset, FileRules};
+use bellwether_snapshot::files::{Charset, FileRules};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use percent_encoding::percent_decode_str;

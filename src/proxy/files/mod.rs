@@ -32,7 +32,7 @@ use crate::request::cx::RequestCx;
 use bellwether_headers::Headers;
 use bellwether_message::reply;
 use bellwether_snapshot::Action;
-use bellwether_snapshot::options::FileRules;
+use bellwether_snapshot::files::FileRules;
 
 /// Responds from the folder; none if the request is for the route's cluster. The content of a large file is left in the context.
 pub(crate) async fn serve(

@@ -690,9 +690,7 @@ fn no_answer(
         // The file of a buffered request cannot be read.
         ExchangeError::Request(BodyError::Io(_))
             if cx.replay.failure().is_none()
-                && cx
-                    .options()
-                    .is_some_and(|options| options.request_buffer.is_some()) =>
+                && cx.route().is_some_and(|route| route.request_buffer().is_some()) =>
         {
             (
                 Ending::EndedByProxy,

@@ -33,7 +33,7 @@ use bellwether_message::reply::ErrorReply;
 use bellwether_message::{grpc, hygiene};
 use bellwether_net::wheel::Timer;
 use bellwether_snapshot::FailureWhen;
-use bellwether_snapshot::options::BufferSpace;
+use bellwether_snapshot::files::BufferSpace;
 use bellwether_wire::{BodyError, Content, LocalFuture};
 
 /// The body of a response.

@@ -90,8 +90,7 @@ impl GroupRequest {
             && let Some((group, requested)) = notes.before.take()
             && let Some(member) = group.member(index, cluster.endpoints[index].state.id)
         {
-            let interval = self.placement.routing().policy.interval;
-            let mut provenance = Provenance::new(&group.view, member, requested, interval);
+            let mut provenance = Provenance::new(&group.view, member, requested);
             provenance.at_most = notes.after.take();
             if let Some(named) = notes.named.take() {
                 provenance.set_exact(named);

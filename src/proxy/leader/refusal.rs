@@ -43,7 +43,7 @@ impl GroupRequest {
         }
         // gRPC reports a server error in its own status, which may follow the head.
         let is_call_to_replica = is_grpc(&response.head.headers)
-            && cluster.options().learns_writing_reads
+            && cluster.settings.learns_writing_reads
             && self.placement.routing().leader().is_none();
         if is_call_to_replica {
             rest.peek(cx, &route.failure_when).await;
@@ -65,7 +65,7 @@ impl GroupRequest {
         let is_behind = refusal == MemberRefusal::Behind;
         let is_followed =
             self.placement.follows(refusal) && !(is_behind && self.placement.leads(cluster, index));
-        if is_followed && is_behind && cluster.options().learns_writing_reads {
+        if is_followed && is_behind && cluster.settings.learns_writing_reads {
             return self
                 .failed_on_replica(cx, cluster, index, response)
                 .then_some(refusal);

@@ -71,7 +71,7 @@ impl GroupRequest {
         }
         match cluster.endpoints[index].state.replica_credit.failed(now) {
             ReplicaError::OfRequest => {
-                if !cluster.written().has_ejection_rule() {
+                if !cluster.settings.written.has_ejection_rule() {
                     attempt.excuse();
                 }
                 if let Lesson::Read(pattern) = self.lesson {

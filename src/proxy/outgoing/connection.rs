@@ -59,7 +59,7 @@ pub(crate) async fn screen(
     call: DirectCall,
     mut io: Io,
 ) -> (Io, Screened) {
-    let egress = listener.options().egress.as_ref().filter(|_| call.is_outside);
+    let egress = listener.egress.as_ref().filter(|_| call.is_outside);
     let address = call.address;
     let connection = OutgoingConnection {
         call,
@@ -205,8 +205,8 @@ impl OutgoingConnection {
         }
         loop {
             let reload = worker.reviews.join();
-            let current = (worker.reader.current().successor(listener))
-                .map(|listener| listener.options().egress.clone());
+            let current =
+                (worker.reader.current().successor(listener)).map(|listener| listener.egress.clone());
             let current = current.unwrap_or_else(|| self.egress.borrow().clone());
             let before = self.egress.replace(current.clone());
             let rules = [&before, &current]

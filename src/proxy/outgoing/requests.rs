@@ -80,9 +80,7 @@ async fn view_of_host(
     host: Box<[u8]>,
 ) -> Rc<ConnectionView> {
     let name = name_in_authority(&host);
-    let egress = view
-        .listener()
-        .and_then(|listener| listener.options().egress.as_ref());
+    let egress = view.listener().and_then(|listener| listener.egress.as_ref());
     let egress = egress.filter(|_| call.is_outside);
     let clearance: Clearance = match egress {
         Some(egress) => {

@@ -16,10 +16,11 @@ use http::Method;
 use crate::forward::attempt_guard::{AttemptGuard, GRPC_UNAVAILABLE};
 use crate::forward::body::Streaming;
 use crate::request::cx::{RequestCx, VerdictAt};
+use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_headers::Headers;
 use bellwether_message::grpc;
 use bellwether_message::operation::Operation;
-use bellwether_snapshot::{ActiveBreaker, FailureWhen, Guards};
+use bellwether_snapshot::{FailureWhen, Guards};
 
 /// A gRPC response without a frame for this long after its head is a stream, and counts as a success.
 const FIRST_FRAME: Duration = Duration::from_millis(250);

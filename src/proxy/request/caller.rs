@@ -32,7 +32,7 @@ impl RequestCx {
         // Every gRPC call is a POST, and its server stops working on it when it is cancelled.
         let is_write = !self.method.is_safe() && !self.is_grpc;
         let holds_writes = cluster
-            .options()
+            .settings
             .overload
             .is_some_and(|options| options.holds_writes);
         Source::new(self.page(), caller).exempt(is_write && !holds_writes)
@@ -43,7 +43,7 @@ impl Caller<'_> {
     /// Its operation and its caller: the tenant, or else the identity, or else the address.
     pub(crate) fn source(self, cx: &RequestCx) -> Source {
         let tenant = first_hash(
-            &self.cluster.options().tenant,
+            &self.cluster.settings.tenant,
             &self.request.key_source(cx, self.headers),
         );
         let caller = match (tenant, identity(cx)) {
@@ -67,7 +67,7 @@ impl Caller<'_> {
 
     fn name(self, cx: &RequestCx) -> String {
         let keys = self.request.key_source(cx, self.headers);
-        let key = (self.cluster.options().tenant.iter()).find(|key| key.hash(&keys).is_some());
+        let key = (self.cluster.settings.tenant.iter()).find(|key| key.hash(&keys).is_some());
         let value = match key {
             None => return identity(cx).map_or_else(|| cx.client_ip.to_string(), str::to_owned),
             Some(HashKey::Header(name)) if !SECRET.iter().any(|part| name.as_str().contains(part)) => {

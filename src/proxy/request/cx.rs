@@ -41,7 +41,6 @@ use bellwether_message::template::TemplateValues;
 use bellwether_message::trace::TraceContext;
 use bellwether_net::PeerInfo;
 use bellwether_net::wheel::Timer;
-use bellwether_snapshot::options::RouteOptions;
 use bellwether_snapshot::rate::RateLimitStatus;
 use bellwether_snapshot::{ClusterId, Route};
 use bellwether_wire::{Early, Inbound};
@@ -436,11 +435,6 @@ impl RequestCx {
     /// The same, without borrowing the context.
     pub(crate) fn route_in<'v>(&self, view: &'v ConnectionView) -> Option<&'v Arc<Route>> {
         view.route(self.route?)
-    }
-
-    /// Optional settings of its route.
-    pub(crate) fn options(&self) -> Option<&RouteOptions> {
-        self.route()?.options()
     }
 
     /// Cluster whose endpoints this request is sent to.

@@ -124,7 +124,7 @@ impl RequestCx {
         let source = self.source_for(cluster, 0);
         let is_response = matches!(end.0, AttemptEnd::Success | AttemptEnd::Error);
         // The status needs the attempts even while the protection is off, and it may be switched on during an incident.
-        if is_response || cluster.options().overload.is_some() {
+        if is_response || cluster.settings.overload.is_some() {
             let slot = self.upstream.slot.as_ref().and_then(|held| held.slot.take());
             let endpoints = u32::try_from(cluster.endpoints.len()).unwrap_or(u32::MAX);
             (overload.protection).record((sent, source), slot, end, (endpoints, || 0), now);
@@ -147,7 +147,7 @@ impl RequestCx {
     /// Waits until the overload protection of the cluster lets the request pass.
     pub(crate) async fn pass_overload_limit(&mut self, caller: Caller<'_>) -> Result<(), Reason> {
         let Caller { cluster, headers, .. } = caller;
-        let Some(options) = cluster.options().overload else {
+        let Some(options) = cluster.settings.overload else {
             return Ok(());
         };
         // The kubelet would restart a pod whose probe is shed, which only adds to the overload of the others.

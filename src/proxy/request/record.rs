@@ -305,10 +305,12 @@ impl Drop for RequestCx {
         } else {
             metrics.request_ended(self.worker.id, &end);
         }
-        let settings =
-            self.view.snapshot.access_log.as_ref().filter(|_| {
-                self.view.is_logged() && !self.options().is_some_and(|options| options.is_unlogged)
-            });
+        let settings = self
+            .view
+            .snapshot
+            .access_log
+            .as_ref()
+            .filter(|_| self.view.is_logged() && self.route().is_none_or(|route| route.is_logged));
         if let Some(mut timeline) = self.timeline.finish(self.started, now) {
             timeline.detail = self.refusal.detail.clone().filter(|_| self.record.is_error);
             self.write_line(settings, Some(&timeline), total);

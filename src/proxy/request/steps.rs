@@ -155,8 +155,8 @@ async fn answer_in_full(
     // Before the fallback, so that a refused request gets none.
     if let Some(rules) = &route.edge {
         let ended = edge::guard(request, cx, rules, headers).await;
-        if let Some(options) = route.options().filter(|options| !options.fields.is_empty()) {
-            cx.fill_fields(request, &options.fields, headers);
+        if !rules.fields.is_empty() {
+            cx.fill_fields(request, &rules.fields, headers);
         }
         if let Some(ended) = ended {
             return ended;
@@ -212,10 +212,7 @@ async fn act(
     {
         return Ok(ClientResponse::Local(response));
     }
-    if let Some(space) = route
-        .options()
-        .and_then(|options| options.request_buffer.as_ref())
-    {
+    if let Some(space) = route.request_buffer() {
         Box::pin(buffer::request::read(request, cx, space, headers)).await?;
     }
     let local = match &route.action {

@@ -6,7 +6,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use bellwether_core::group::hold::{HoldLimits, HoldRefusal};
+use bellwether_core::group::hold::HoldRefusal;
 
 use bellwether_cluster::Cluster;
 use bellwether_cluster::connect::ConnectError;
@@ -105,10 +105,6 @@ impl WaitingClient for Client<'_> {
 
     /// [`Self::has_given_up`] looks after all waits.
     fn has_left(&self) -> bool {
-        false
-    }
-
-    fn tests_leader(&self, _limits: &HoldLimits) -> bool {
         false
     }
 }

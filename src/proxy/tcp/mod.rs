@@ -118,7 +118,7 @@ pub(crate) async fn serve_as(
     let mut cx = ConnectionCx::new(worker, without_routes, tcp, peer);
     cx.named = named;
     cx.outgoing = outgoing;
-    if !cx.tcp.allow.admit_indexed(cx.client_ip) {
+    if !cx.tcp.allow.admit(cx.client_ip) {
         cx.reason = Some(Reason::Denied);
         return None;
     }

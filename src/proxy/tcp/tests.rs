@@ -68,7 +68,7 @@ impl Group {
             .group
             .set_members(&leadership.settings, &ids, tools.wheel.now());
         let tcp = Tcp {
-            allow: bellwether_snapshot::edge::AllowedNetworks(None),
+            allow: bellwether_snapshot::edge::AllowedNetworks::Any,
             target: bellwether_snapshot::TcpTarget::Cluster(of_listener.target.clusters()[0]),
             idle_timeout: of_listener.idle_timeout,
             terms: LeaderTerms {

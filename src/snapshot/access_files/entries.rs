@@ -7,7 +7,7 @@ use bellwether_config::access_files::{
 };
 use bellwether_message::jwt::IssuerKeys;
 use bellwether_message::users::UserFile;
-use bellwether_route::live_addresses::LiveAddresses;
+use bellwether_route::addresses::LiveAddresses;
 
 /// The entries of a file: the part that requests read, and what is needed to judge the next reading.
 pub(super) enum Entries {

@@ -9,7 +9,6 @@ mod entries;
 mod timing;
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +16,9 @@ use std::time::Duration;
 use bellwether_config::access_files::{AccessContent, AccessText, AddressList, Damage, FileUses, Progress};
 use bellwether_core::Moment;
 use bellwether_core::status::{AccessFallback, AccessFileProblem};
-use bellwether_message::forwarded::ChangingProxies;
 use bellwether_message::jwt::IssuerKeys;
 use bellwether_message::users::UserFile;
-use bellwether_route::live_addresses::{self, AddressUse, LiveAddresses};
-use ipnet::IpNet;
+use bellwether_route::addresses::LiveAddresses;
 use parking_lot::Mutex;
 
 use self::entries::{Entries, KeyList, UserList};
@@ -160,15 +157,6 @@ impl AccessFile {
         &self.live
     }
 
-    /// The entry that stands for this file in a list of addresses; none for another kind of file.
-    #[must_use]
-    pub fn reference(&self, used: AddressUse) -> Option<IpNet> {
-        match &self.live {
-            LiveEntries::Addresses(live) => Some(live.reference(used)),
-            LiveEntries::Users(_) | LiveEntries::Keys(_) => None,
-        }
-    }
-
     /// Takes in the reading that `read` makes. That is called under the lock, so that an older reading cannot overtake a newer one.
     pub fn update(&self, debounce: Duration, read: impl FnOnce() -> Reading) -> Outcome {
         let mut state = self.state.lock();
@@ -230,13 +218,6 @@ impl FileState {
         };
         let earlier = std::mem::replace(&mut self.text, text);
         (self.entries).take(name, &self.text, earlier.as_deref().unwrap_or_default(), progress)
-    }
-}
-
-impl ChangingProxies for AccessFile {
-    fn contains(&self, address: IpAddr) -> bool {
-        (self.reference(AddressUse::Identifies))
-            .is_some_and(|file| live_addresses::referenced(&file, address))
     }
 }
 

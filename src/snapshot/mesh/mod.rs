@@ -19,24 +19,22 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use ipnet::IpNet;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 pub use self::addresses::PodAddresses;
 use self::addresses::PodAnswer;
-#[doc(hidden)]
 pub use self::egress::{Clearance, Egress};
 pub use self::followed::{FollowState, FollowedService, FollowedServices};
 pub use self::plain_text::{PlainText, PlainTextLog, PlainTextUse};
 pub use self::probes::{KubeletProbes, ProbedPort};
-#[doc(hidden)]
 pub use self::targets::DirectCall;
 use super::{ClusterId, Route};
 pub use bellwether_discovery::kubernetes::PortProtocol;
 use bellwether_discovery::kubernetes::{CalledPort, EntryKind, Pod, ServiceDirectory, refresh};
 use bellwether_net::tls::{MeshTls, Sidecar};
 use bellwether_remote::kubernetes::KubernetesApi;
+use bellwether_route::addresses::Addresses;
 
 /// Longest wait of a connection for each answer of the API server.
 const PATIENCE: Duration = Duration::from_secs(3);
@@ -52,7 +50,7 @@ pub struct Mesh {
     /// Patterns of `NAME.NAMESPACE` that may be called in plain text all the same.
     pub plain_text: Box<[String]>,
     /// Addresses that pods and Services can have.
-    pub networks: Box<[IpNet]>,
+    pub networks: Box<[Addresses]>,
     /// Time without a connection after which a Service is no longer followed.
     pub idle_timeout: Duration,
     /// The API server.
@@ -132,7 +130,7 @@ pub enum MeshConnection {
 impl Mesh {
     /// True if a pod or a Service can have this address.
     pub fn has_in_networks(&self, address: IpAddr) -> bool {
-        (self.networks.iter()).any(|entry| bellwether_route::live_addresses::covers(entry, address))
+        (self.networks.iter()).any(|entry| entry.contains(address))
     }
 
     /// Finds out what an outbound connection is for, and whether its Service says that it speaks HTTP.
@@ -142,7 +140,6 @@ impl Mesh {
     }
 
     /// The same, and what is at the address if that is not one of a Service.
-    #[doc(hidden)]
     pub async fn resolve_call(
         &self,
         destination: SocketAddr,

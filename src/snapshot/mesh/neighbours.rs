@@ -4,18 +4,19 @@
 
 use std::net::IpAddr;
 
-use bellwether_route::live_addresses::referenced;
+use bellwether_route::addresses::Addresses;
 use ipnet::IpNet;
 
 /// One address of each private block of IPv4. No cluster has pods in all of them.
 const BLOCKS: [[u8; 4]; 4] = [[10, 0, 0, 0], [172, 16, 0, 0], [192, 168, 0, 0], [100, 64, 0, 0]];
 
 /// For an address in `networks`. If they are simply all private ones, the cluster is taken to lie around this pod.
-pub(super) fn may_be_pod(address: IpAddr, own: &[IpAddr], networks: &[IpNet]) -> bool {
+pub(super) fn may_be_pod(address: IpAddr, own: &[IpAddr], networks: &[Addresses]) -> bool {
     let is_listed = |block: [u8; 4]| {
-        networks
-            .iter()
-            .any(|entry| entry.network() == IpAddr::from(block) || referenced(entry, block.into()))
+        networks.iter().any(|entry| match entry {
+            Addresses::Fixed(network) => network.network() == IpAddr::from(block),
+            Addresses::File(_) => entry.contains(block.into()),
+        })
     };
     let is_near = |own: &IpAddr| {
         IpNet::new(*own, if own.is_ipv4() { 12 } else { 48 }).is_ok_and(|around| around.contains(&address))
@@ -30,7 +31,7 @@ mod tests {
     #[test]
     fn written_networks_hold_and_the_default_is_narrowed() {
         let networks = ["10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10"]
-            .map(|text| text.parse().unwrap());
+            .map(|text| Addresses::Fixed(text.parse().unwrap()));
         let [own, pod, database] = [[10, 244, 0, 5], [10, 245, 3, 1], [10, 0, 3, 7]].map(IpAddr::from);
         assert!(may_be_pod(pod, &[own], &networks));
         assert!(!may_be_pod(database, &[own], &networks));

@@ -122,7 +122,6 @@ impl Mesh {
     }
 
     /// Notes what a connection to an outside address has turned out to be for.
-    #[doc(hidden)]
     pub fn remember_target(&self, call: &DirectCall, key: &CallKey) {
         if key.target != call.target {
             let known = Known {

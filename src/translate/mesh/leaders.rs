@@ -12,7 +12,6 @@ pub const ORDERS: &str = "bellwether/leader-orders";
 
 /// The parts of a BellwetherPolicy that are about leaders.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct LeaderPolicy {
     /// Those to which it gives a leader.
     pub services: BTreeSet<Name>,

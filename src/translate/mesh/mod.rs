@@ -10,7 +10,6 @@ mod unprotected;
 
 use std::collections::BTreeMap;
 
-#[doc(hidden)]
 pub use crate::policy::egress::is_single_host;
 pub use bellwether_discovery::kubernetes::Pod;
 

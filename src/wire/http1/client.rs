@@ -193,7 +193,6 @@ impl<B: Content> Http1Exchange<B> {
     ///
     /// # Errors
     /// The connection is broken.
-    #[doc(hidden)]
     pub fn poll_half_close(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         tokio::io::AsyncWrite::poll_shutdown(std::pin::Pin::new(&mut self.connection.io), cx)
     }

@@ -27,7 +27,7 @@ fn login(input: &[u8]) -> Option<()> {
 
 /// Each line is an event, or a message: its sender, its kind and its content.
 fn converse(input: &[u8], catalog: &Catalog) {
-    let mut session = Session::new(Greeting::default(), true);
+    let mut session = Session::new(Greeting::default());
     let mut conditions = Conditions::new(catalog);
     (conditions.uses_replicas, conditions.is_catalog_current) = (true, true);
     for line in input.split(|byte| *byte == b'\n') {

@@ -1,8 +1,8 @@
 //! Which routes apply to captured connections that are passed on as bytes. `capture.rs` has this with the kernel.
 
-use bellwether::config::read_bytes;
-use bellwether::route::ConnectionFacts;
-use bellwether::snapshot::compile::dry_run;
+use bellwether_compile::dry_run;
+use bellwether_config::read_bytes;
+use bellwether_route::ConnectionFacts;
 
 use super::{BILLING, WEB};
 

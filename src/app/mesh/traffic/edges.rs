@@ -8,11 +8,12 @@ use std::sync::Arc;
 
 use bellwether_admin::Agenda;
 use bellwether_cluster::Cluster;
+use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_core::arbiter::EndpointStatus;
 use bellwether_core::breaker::BreakerState;
 use bellwether_core::status::{EgressNote, Finding};
 use bellwether_link::traffic::{Addressed, Counts, EgressState, Outbound, Protocol};
-use bellwether_snapshot::{ActiveBreaker, Route, Snapshot};
+use bellwether_snapshot::{Route, Snapshot};
 use bellwether_telemetry::ProcessMetrics;
 use bellwether_telemetry::calls::{CallMetrics, CallTarget};
 

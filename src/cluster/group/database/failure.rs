@@ -7,7 +7,6 @@ use bellwether_remote::redis::short;
 
 /// What a failure says about the database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum FailureKind {
     /// It serves nobody.
     Down,
@@ -23,7 +22,6 @@ pub enum FailureKind {
 
 /// A question without a usable answer.
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Failure {
     pub kind: FailureKind,
     /// Words that can follow the address.
@@ -80,7 +78,6 @@ impl Failure {
         )
     }
 
-    #[doc(hidden)]
     pub fn down(detail: impl Display) -> Self {
         let remedy = "Start the database, or wait until it has started. It gets no traffic until then.";
         Self::new(FailureKind::Down, "is down", detail, remedy)

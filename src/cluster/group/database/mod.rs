@@ -27,7 +27,6 @@ use bellwether_remote::redis::{RedisAccess, Tls};
 
 /// Protocol of a database.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Engine {
     Postgres,
     /// Redis and Valkey.
@@ -49,7 +48,6 @@ impl Engine {
 
 /// How the databases of a cluster are asked.
 #[derive(Debug, Clone, PartialEq)]
-#[non_exhaustive]
 pub struct DatabaseSettings {
     pub engine: Engine,
     pub user: Option<Arc<str>>,

@@ -25,7 +25,6 @@ const STILL_SLOW: Duration = Duration::from_millis(50);
 
 /// What a read has to see.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Barrier {
     /// Everything up to this position.
     Position(Lineage, Position),
@@ -103,7 +102,6 @@ impl Placement {
     }
 
     /// Asks the leader for the barrier even if no replica could reach it in time, because a cached response may have it.
-    #[doc(hidden)]
     pub async fn barrier_for_cache(&self) -> Barrier {
         let view = || Arc::clone(&self.leadership.group.snapshot().view);
         let Some(leader) = view().leader_at(self.wheel.now()) else {

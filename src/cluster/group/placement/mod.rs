@@ -59,7 +59,6 @@ pub struct Placement {
 
 /// Endpoints that may get the next attempt.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Placed {
     /// Their places in the cluster.
     pub among: Set,
@@ -75,7 +74,6 @@ pub struct Placed {
 
 /// Reason why no endpoint may get an attempt.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Unplaced {
     /// Reason for the client.
     pub reason: Reason,

@@ -11,7 +11,6 @@
 
 pub mod dns;
 pub mod etcd;
-pub mod http;
 pub mod kubernetes;
 pub mod lease;
 pub mod names;
@@ -25,7 +24,6 @@ use bellwether_core::group::observation::ObservationSource;
 
 pub use self::place::RegistryPlace;
 pub use self::report::{NamedLeader, RegistryMessage, RegistryReports, RegistryTiming};
-pub use bellwether_remote::Password;
 
 /// A registry, with the key, lease or name to follow.
 #[derive(Debug, Clone, PartialEq)]

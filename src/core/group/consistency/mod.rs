@@ -468,7 +468,7 @@ impl Placing<'_> {
     fn bounded(&self, bound: StalenessBound) -> ReadDecision {
         let within = |member: &Member| match bound {
             StalenessBound::Age(most) => {
-                let staleness = self.view.staleness(*member, self.now, self.policy.interval);
+                let staleness = self.view.staleness(*member, self.now);
                 staleness.is_some_and(|staleness| staleness.age() <= most)
             }
             StalenessBound::Distance(most) => {
@@ -590,7 +590,7 @@ impl Placing<'_> {
         if candidates.is_empty() {
             return ReadDecision::Refuse(Reason::NoEndpoint);
         }
-        let age = |member| self.view.staleness(member, self.now, self.policy.interval);
+        let age = |member| self.view.staleness(member, self.now);
         let ages = candidates
             .iter()
             .map(|member| age(member).map(|staleness| staleness.age()));

@@ -2,7 +2,7 @@
 
 use super::super::epoch::{Epoch, EpochKind};
 use super::super::lineage::Fork;
-use super::super::observation::{Lag, Role};
+use super::super::observation::Role;
 use super::super::view::MemberView;
 use super::*;
 use proptest::prelude::*;
@@ -793,26 +793,13 @@ fn where_there_are_no_positions_the_own_word_of_members_counts() {
     for member in &mut view.members {
         (member.position, member.proven) = (None, None);
     }
-    view.members[1].lag = Some((
-        Lag::Behind(Duration::from_secs(1)),
-        now().minus(Duration::from_secs(1)),
-    ));
+    view.members[1].lag = Some((Duration::from_secs(1), now().minus(Duration::from_secs(1))));
     assert_eq!(
         bounded(&view, CapPreference::Cp, 2),
         ReadDecision::Serve(set(&[B]))
     );
     assert_eq!(
         bounded(&view, CapPreference::Cp, 1),
-        ReadDecision::Serve(set(&[A]))
-    );
-    view.members[0].lag = Some((Lag::LastWrite(50_000), now()));
-    view.members[1].lag = Some((Lag::LastWrite(47_000), now()));
-    assert_eq!(
-        bounded(&view, CapPreference::Cp, 3),
-        ReadDecision::Serve(set(&[B]))
-    );
-    assert_eq!(
-        bounded(&view, CapPreference::Cp, 2),
         ReadDecision::Serve(set(&[A]))
     );
 }
@@ -893,7 +880,7 @@ proptest! {
                             prop_assert!(at >= needed);
                         },
                         ConsistencyLevel::BoundedStaleness(StalenessBound::Age(most)) => {
-                            let age = view.staleness(member, now(), Duration::ZERO).expect("it is known");
+                            let age = view.staleness(member, now()).expect("it is known");
                             prop_assert!(age.age() <= most);
                         }
                         ConsistencyLevel::BoundedStaleness(StalenessBound::Distance(_)) | ConsistencyLevel::Eventual => {}

@@ -9,7 +9,6 @@ use crate::moment::Moment;
 
 impl GroupState {
     /// Like [`GroupEvent::Observed`], for the probes of databases. It decides once, after all of them.
-    #[doc(hidden)]
     pub fn observe_databases(
         &mut self,
         settings: &GroupSettings,
@@ -26,20 +25,17 @@ impl GroupState {
     }
 
     /// What the proxy has seen a member do.
-    #[doc(hidden)]
     #[must_use]
     pub fn standing(&self, member: Member) -> Standing {
         self.succession.standing(member)
     }
 
     /// Tells whether the configuration lists exactly one server, which is then followed whatever it reports.
-    #[doc(hidden)]
     pub fn set_lists_one_server(&mut self, lists_one: bool) {
         self.succession.set_lists_one_server(lists_one);
     }
 
     /// Turns a rule off, for the controls of the model checker.
-    #[doc(hidden)]
     pub const fn omit(&mut self, rule: Rule) {
         self.succession.omitted = Some(rule);
     }

@@ -51,7 +51,7 @@ use crate::moment::Moment;
 use super::delay::{Delay, Reached};
 use super::epoch::{Epoch, EpochGuarantee, EpochKind};
 use super::lineage::{Fork, Forks, Lineage};
-use super::observation::{Authority, Lag, Member, Observation, ObservationSource, Role};
+use super::observation::{Authority, Member, Observation, ObservationSource, Role};
 use super::position::Position;
 use super::set::Set;
 use super::staleness::Samples;
@@ -362,7 +362,7 @@ struct MemberEvidence {
     position: Option<PositionSeen>,
     /// Last position on the previous history: what a new leader had when it took over.
     prior: Option<PositionSeen>,
-    lag: Option<(Lag, Moment)>,
+    lag: Option<(Duration, Moment)>,
     delay: Delay,
     /// Epoch in which a registry names the member, and the time since which it has done so without a break. Reports of
     /// the member itself contradict that only if it was asked later.

@@ -18,7 +18,6 @@ const IMPROBABLE: f64 = 1e-5;
 const LEAST_ODDS_RATIO: f64 = 4.0;
 
 /// Endpoints that respond differently to one operation.
-#[doc(hidden)]
 #[derive(Debug, Clone)]
 pub struct Disagreement {
     /// None for paths that do not repeat.

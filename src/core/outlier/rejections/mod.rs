@@ -34,12 +34,8 @@ const COMPARED_EVERY: Duration = Duration::from_secs(1);
 /// The share of rejections that is assumed for an endpoint that has had fewer. Nine in a row are then too many to be chance.
 const LEAST_USUAL_SHARE: f64 = 0.2;
 
-/// The words by which `status` recognises this evidence.
-pub(crate) const OTHERS_SERVE: &str = "to requests that the other endpoints serve";
-
 /// What a client got instead of a result.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Rejection {
     /// An HTTP status from 400 on.
     Status(u16),
@@ -86,7 +82,6 @@ impl RequestPattern {
     }
 
     /// The pattern of a request that may have an `Authorization` header with this value.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_authorization(method: &str, path: &str, authorization: Option<&[u8]>) -> Self {
         let credentials = authorization
@@ -174,7 +169,7 @@ impl fmt::Display for RejectionEvidence {
         let (what, seconds) = (self.latest.words(), self.at.since(self.since).as_secs());
         write!(
             f,
-            "responds with {what} {OTHERS_SERVE}, and served nothing for {seconds} s before it was ejected"
+            "responds with {what} to requests that the other endpoints serve, and served nothing for {seconds} s before it was ejected"
         )
     }
 }
@@ -264,7 +259,6 @@ impl ResponseSample {
     }
 
     /// Notes a request that was served. This is needed for every one, because the sample would miss one request in a thousand.
-    #[doc(hidden)]
     #[inline]
     pub fn note_served(&self) {
         if self.serves_nothing.load(Ordering::Relaxed) {
@@ -273,7 +267,6 @@ impl ResponseSample {
     }
 
     /// Remembers how a sampled request's operation is called, if a report may have to name it.
-    #[doc(hidden)]
     pub fn learn_name(&self, pattern: RequestPattern, method: &str, path: &str) {
         if self.nameless.load(Ordering::Relaxed) == pattern.0 {
             self.nameless.store(RequestPattern::RARE.0, Ordering::Relaxed);
@@ -302,7 +295,6 @@ impl ResponseSample {
     }
 
     /// Like [`ResponseSample::record`], for an endpoint with a `weight` beside others with theirs.
-    #[doc(hidden)]
     pub fn record_weighted<'a, I: Iterator<Item = (&'a Self, u32)>>(
         &self,
         pattern: RequestPattern,
@@ -379,7 +371,6 @@ impl ResponseSample {
     }
 
     /// What a response that is no failure says about the recovery of this endpoint, which is ejected.
-    #[doc(hidden)]
     pub fn outcome_of_trial<'a, I: Iterator<Item = (&'a Self, u32)>>(
         &self,
         rejection: Option<Rejection>,

@@ -443,12 +443,7 @@ impl Sim {
         }
         (request.stage, request.sent_at) = (Stage::Sent, now);
         if settings.cache.is_some() {
-            request.provenance = Some(Provenance::new(
-                &here.view,
-                request.target,
-                now,
-                settings.interval,
-            ));
+            request.provenance = Some(Provenance::new(&here.view, request.target, now));
         }
         let (step, node, late) = (
             request.step,

@@ -116,7 +116,7 @@ impl<'a> Shell<'a> {
             session: if case.is_pooled {
                 Session::pooled(greeting())
             } else {
-                Session::new(greeting(), case.conditions.uses_replicas)
+                Session::new(greeting())
             },
             pools: Default::default(),
             servers: Default::default(),

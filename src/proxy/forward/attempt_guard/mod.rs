@@ -423,7 +423,7 @@ impl AttemptGuard {
 
     fn was_fair(&self, route: WrittenKeys, now: Moment) -> bool {
         let (waited, usual) = (now.since(self.asked), self.cluster.usual_response_time(now));
-        let is_counted = self.cluster.written().has_ejection_rule() || route.has(Key::BreakerRule);
+        let is_counted = self.cluster.settings.written.has_ejection_rule() || route.has(Key::BreakerRule);
         is_fair(waited, usual)
             || (is_counted && (is_far_longer(waited, usual) || (usual.is_none() && waited >= FIRST_LOOK)))
     }

@@ -69,11 +69,7 @@ pub(crate) async fn attempts(
     cx.wait_for_service(request.route);
     if forwarding.cluster.leadership.is_some() {
         Box::pin(forwarding.prepare_group(cx)).await?;
-    } else if request
-        .route
-        .options()
-        .is_some_and(|options| options.request_buffer.is_some())
-    {
+    } else if request.route.request_buffer().is_some() {
         forwarding.follow_after_upload(cx, &later);
     }
     forwarding.admit(cx)?;

@@ -170,7 +170,7 @@ impl ConnectionPermit {
             Some(named) => listener.tcp_for(named.name.as_deref()),
             None => listener.tcp.as_ref(),
         };
-        if tcp.is_some_and(|tcp| !tcp.allow.admit_indexed(client)) {
+        if tcp.is_some_and(|tcp| !tcp.allow.admit(client)) {
             return Err(Withdrawal::Address);
         }
         // The listener's `tls` is not for a connection that is passed through, unless its name is terminated by now.

@@ -176,12 +176,12 @@ impl RequestPermit {
         let Some(own) = cx.route() else {
             return true;
         };
-        let passed = self.admitted_by.and_then(|index| RouteRule::at(own, index));
+        let passed = self.admitted_by.and_then(|index| rule_at(own, index));
         let admits = |route: &Route, client| {
             rules_of(route).is_none_or(|rules| {
                 rules.iter().any(|rule| {
-                    rule.admits_indexed(client, cx.view.facts.peer.as_deref())
-                        && self.meets(RouteRule { route, rule }, passed, since_epoch)
+                    rule.admits_connection(client, cx.view.facts.peer.as_deref())
+                        && self.meets(rule, passed, since_epoch)
                 })
             })
         };
@@ -196,7 +196,7 @@ impl RequestPermit {
         let Some(listener) = &world
             .successor(before)
             .map(|listener| listener.for_destination(cx.peer.local.ip()))
-            .filter(|listener| Arc::as_ptr(listener) != admitting || listener.follows_addresses())
+            .filter(|listener| Arc::as_ptr(listener) != admitting || listener.follows_addresses)
         else {
             return admits(own, cx.client_ip);
         };
@@ -271,17 +271,15 @@ impl RequestPermit {
         }
         let admissions =
             (cx.route.zip(self.admitted_by).into_iter()).chain(self.further_admissions.iter().copied());
-        let passed = admissions.map(|(route, entry)| RouteRule::at(cx.view.route(route)?, entry));
-        let passed: Vec<Option<RouteRule<'_>>> = passed.chain([None]).collect();
-        let admits = |route: &Route, rule: &AccessRule| {
-            rule.admits_indexed(cx.client_ip, cx.view.facts.peer.as_deref())
-                && passed
-                    .iter()
-                    .any(|passed| self.meets(RouteRule { route, rule }, *passed, since_epoch))
+        let passed = admissions.map(|(route, entry)| rule_at(cx.view.route(route)?, entry));
+        let passed: Vec<Option<&AccessRule>> = passed.chain([None]).collect();
+        let admits = |rule: &AccessRule| {
+            rule.admits_connection(cx.client_ip, cx.view.facts.peer.as_deref())
+                && passed.iter().any(|passed| self.meets(rule, *passed, since_epoch))
         };
         further_routes
             .iter()
-            .all(|route| rules_of(route).is_none_or(|rules| rules.iter().any(|rule| admits(route, rule))))
+            .all(|route| rules_of(route).is_none_or(|rules| rules.iter().any(admits)))
     }
 
     fn view<'a>(&'a self, cx: &'a RequestCx, client_ip: IpAddr) -> RequestView<'a> {
@@ -303,11 +301,10 @@ impl RequestPermit {
     }
 
     /// True if the credentials of the request meet a rule, given what the rule that it has `passed` has verified.
-    fn meets(&self, current: RouteRule<'_>, passed: Option<RouteRule<'_>>, since_epoch: Duration) -> bool {
-        let rule = current.rule;
+    fn meets(&self, rule: &AccessRule, passed: Option<&AccessRule>, since_epoch: Duration) -> bool {
         let has_password = rule.users.as_ref().is_none_or(|users| {
             let both = passed
-                .and_then(|passed| passed.rule.users.as_ref())
+                .and_then(|passed| passed.users.as_ref())
                 .zip(BasicLogin::of(&self.headers));
             // A file forgets a verified password when its user's line changes.
             both.is_some_and(|(before, login)| {
@@ -316,9 +313,7 @@ impl RequestPermit {
             })
         });
         let has_token = rule.jwt.as_ref().is_none_or(|jwt| {
-            let both = passed
-                .and_then(|passed| passed.rule.jwt.as_ref())
-                .zip(self.token());
+            let both = passed.and_then(|passed| passed.jwt.as_ref()).zip(self.token());
             both.is_some_and(|(before, token)| {
                 let is_signed = match (&jwt.keys, &before.keys) {
                     (TokenKeys::Fetched(now), TokenKeys::Fetched(then)) => now.server.url == then.server.url,
@@ -334,34 +329,24 @@ impl RequestPermit {
             })
         });
         let is_approved =
-            rule.login.is_none() || passed.is_some_and(|passed| current.sends_same_auth_request(passed));
+            rule.login.is_none() || passed.is_some_and(|passed| sends_same_auth_request(rule, passed));
         has_password && has_token && is_approved
     }
 }
 
-/// An entry of `allow` together with its route, which stores the `method` and `headers` of the entry's `forward_auth`.
-#[derive(Clone, Copy)]
-struct RouteRule<'a> {
-    route: &'a Route,
-    rule: &'a AccessRule,
+fn rule_at(route: &Route, index: usize) -> Option<&AccessRule> {
+    rules_of(route)?.get(index)
 }
 
-impl<'a> RouteRule<'a> {
-    fn at(route: &'a Route, index: usize) -> Option<Self> {
-        let rule = rules_of(route)?.get(index)?;
-        Some(Self { route, rule })
-    }
-
-    /// An authentication service may decide by any part of its request, so an approval carries over only to an identical request.
-    fn sends_same_auth_request(self, other: Self) -> bool {
-        let (Some(ours), Some(theirs)) = (&self.rule.login, &other.rule.login) else {
-            return false;
-        };
-        ours.cluster == theirs.cluster
-            && ours.target == theirs.target
-            && ours.host == theirs.host
-            && self.route.question_to(ours) == other.route.question_to(theirs)
-    }
+/// An authentication service may decide by any part of its request, so an approval carries over only to an identical request.
+fn sends_same_auth_request(rule: &AccessRule, other: &AccessRule) -> bool {
+    let (Some(ours), Some(theirs)) = (&rule.login, &other.login) else {
+        return false;
+    };
+    ours.cluster == theirs.cluster
+        && ours.target == theirs.target
+        && ours.host == theirs.host
+        && ours.question == theirs.question
 }
 
 fn cluster_names(route: &Route, snapshot: &Snapshot) -> Vec<Arc<str>> {

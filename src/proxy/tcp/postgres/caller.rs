@@ -4,7 +4,7 @@ use std::future::pending;
 use std::io;
 use std::time::Duration;
 
-use bellwether_core::group::hold::{HoldLimits, HoldRefusal};
+use bellwether_core::group::hold::HoldRefusal;
 use bellwether_core::status::PostgresTrouble;
 use bellwether_postgres::startup::Startup;
 use bellwether_postgres::{Role, frame};
@@ -111,9 +111,5 @@ impl WaitingClient for SessionCaller<'_> {
 
     fn has_left(&self) -> bool {
         self.client.io.has_peer_closed()
-    }
-
-    fn tests_leader(&self, _limits: &HoldLimits) -> bool {
-        false
     }
 }

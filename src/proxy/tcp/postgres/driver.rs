@@ -134,7 +134,7 @@ impl Driver {
             .map(|place| Pooling::new(&cx, place, &startup, era));
         let mut session = match pooling {
             Some(_) => Session::pooled(greeting),
-            None => Session::new(greeting, cx.tcp.terms.policy.level < ConsistencyLevel::Leader),
+            None => Session::new(greeting),
         };
         if pooling.is_some() {
             session.apply_settings_of(&startup);

@@ -136,7 +136,7 @@ async fn start(
         cx.login = Some(Box::new([startup.user(), startup.database()]));
     }
     let result = match (opening, cluster) {
-        _ if !cx.tcp.allow.admit_indexed(cx.client_ip) || !cx.admits_role() => {
+        _ if !cx.tcp.allow.admit(cx.client_ip) || !cx.admits_role() => {
             Err((Reason::Denied, NOT_ALLOWED.into()))
         }
         (_, None) => Err(cx.unserved(Reason::NoUpstream)),
@@ -239,8 +239,7 @@ impl ConnectionCx {
                     .is_some_and(|own| own.ip().to_canonical() == client)
                 || (self.listener.capture.as_ref()).is_some_and(|capture| !capture.is_inbound));
         let written = (self.listener.postgres_of(&self.tcp)).and_then(|postgres| postgres.trust.as_ref());
-        (is_own && !cluster.shows_own_identity())
-            || written.is_some_and(|networks| networks.admit_indexed(client))
+        (is_own && !cluster.shows_own_identity()) || written.is_some_and(|networks| networks.admit(client))
     }
 
     /// The catalog of the client's database, as this listener judges it.

@@ -135,10 +135,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_partial_write_goes_on_when_there_is_room() {
         let (ours, mut theirs) = tokio::io::duplex(8);
-        let (mut socket, mut session) = (
-            Socket::new(Io::boxed(ours)),
-            Session::new(Greeting::default(), false),
-        );
+        let (mut socket, mut session) = (Socket::new(Io::boxed(ours)), Session::new(Greeting::default()));
         session.warn(&Report::MALFORMED);
         tokio::spawn(async move { theirs.read_to_end(&mut Vec::new()).await });
         let writing = std::future::poll_fn(|task| {

@@ -46,7 +46,6 @@ enum Capture {
 
 /// What the controller has found out for one new pod.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct PodFacts {
     /// A random word. The kubelet sends it with its probes of the sidecar, which thus learns the kubelet's address.
     pub probe_key: Option<String>,

@@ -189,7 +189,7 @@ impl World {
             18 => Event::BadRecords {
                 crowd: index(rng, self.crowds.len()),
             },
-            _ => Event::OtherOutages,
+            _ => Event::Calm,
         }
     }
 }

@@ -167,7 +167,6 @@ enum Change {
     Fault(usize, Fault),
     Started(usize),
     Listed(usize, bool),
-    OtherOutages(u32),
 }
 
 impl World {
@@ -213,9 +212,6 @@ impl World {
                         ]);
                     }
                 }
-                Event::OtherOutages => {
-                    changes.extend([(start, Change::OtherOutages(3)), (end, Change::OtherOutages(0))]);
-                }
                 _ => {}
             }
         }
@@ -260,7 +256,6 @@ impl Change {
             Self::Fault(server, fault) => sim.set_fault(server, fault),
             Self::Started(server) => sim.set_fault(server, Fault::None),
             Self::Listed(server, is_listed) => sim.list(server, is_listed),
-            Self::OtherOutages(clusters) => sim.signs.failing_clusters = clusters,
         }
     }
 }

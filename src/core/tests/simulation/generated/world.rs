@@ -120,8 +120,8 @@ pub enum Event {
     Placeholder { is_quick: bool },
     /// A crowd sends records that the service fails on with 500.
     BadRecords { crowd: usize },
-    /// Other clusters of the same proxies are down.
-    OtherOutages,
+    /// Nothing happens.
+    Calm,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -160,7 +160,7 @@ impl Event {
     pub const fn leaves_shares_alone(self) -> bool {
         match self {
             Self::Upgrade { difference, .. } => !matches!(difference, Difference::Breaks(_)),
-            Self::Burst { .. } | Self::ColdCache | Self::OtherOutages => true,
+            Self::Burst { .. } | Self::ColdCache | Self::Calm => true,
             _ => false,
         }
     }

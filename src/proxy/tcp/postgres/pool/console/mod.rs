@@ -152,7 +152,7 @@ impl ConnectionCx {
         });
         let cluster;
         (self.listener, self.tcp, cluster) = current.ok_or_else(|| (Reason::Draining, STOPPING.into()))?;
-        match self.may_use_console() && self.admits_role() && self.tcp.allow.admit_indexed(self.client_ip) {
+        match self.may_use_console() && self.admits_role() && self.tcp.allow.admit(self.client_ip) {
             true => Ok(cluster),
             false => Err((Reason::Denied, NOT_ALLOWED.into())),
         }
