@@ -16,11 +16,11 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use bellwether_cli::Cli;
-use bellwether_compile::compile;
 use bellwether_config::read::ConfigReader;
 use bellwether_config::render::{self, Look};
 use bellwether_core::Reason;
 use bellwether_core::blame::{Ending, blame};
+use bellwether_snapshot::compile;
 use bellwether_telemetry::names;
 use clap::{CommandFactory as _, Parser as _};
 

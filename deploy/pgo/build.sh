@@ -38,7 +38,7 @@ most_without_profile=500
 packages=(bellwether bellwether-core bytes h2 http mio quinn quinn-proto quinn-udp rustls tokio tokio-rustls tokio-util)
 for manifest in src/*/Cargo.toml; do
     name=$(basename "$(dirname "$manifest")")
-    [[ $name =~ ^(admin|cli|config|raft|store)$ ]] || packages+=("bellwether-$name")
+    [[ $name =~ ^(admin|cli|config|leader|raft|store)$ ]] || packages+=("bellwether-$name")
 done
 
 # Only the linker strips, but Cargo would rebuild everything for another value.

@@ -7,7 +7,8 @@ use bellwether_message::compression::ContentCoding;
 use bellwether_message::path::Spellings;
 use bellwether_message::{cors, list};
 use bellwether_route::RequestView;
-use bellwether_snapshot::edge::{AccessRule, EdgeRules, TokenRule};
+use bellwether_snapshot::allow::{AccessRule, TokenRule};
+use bellwether_snapshot::edge::EdgeRules;
 use bellwether_snapshot::{Route, Snapshot};
 
 /// An edge setting that applies to the request.

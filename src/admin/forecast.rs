@@ -1,7 +1,7 @@
 //! The course of a transaction at every refusal and every missing response, for `explain` and the list of routes.
 
-use bellwether_core::transaction::forecast::forecast;
-use bellwether_core::transaction::{StepResult, TransactionState, Verb};
+use bellwether_consistency::transaction::forecast::forecast;
+use bellwether_consistency::transaction::{StepResult, TransactionState, Verb};
 use serde::{Deserialize, Serialize};
 
 use bellwether_store::plan::TransactionPlan;

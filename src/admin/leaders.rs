@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use axum::extract::{Path, State};
 use axum::response::Response;
-use bellwether_core::Moment;
-use bellwether_core::group::hold::HoldRefusal;
-use bellwether_core::group::observation::{Authority, Member, Observation, Role};
-use bellwether_core::group::view::Staleness;
-use bellwether_core::group::{
+use bellwether_consistency::group::hold::HoldRefusal;
+use bellwether_consistency::group::observation::{Authority, Member, Observation, Role};
+use bellwether_consistency::group::view::Staleness;
+use bellwether_consistency::group::{
     Doubt, Epoch, GroupEvent, GroupPhase, GroupState, Leader, LeaderKnowledge, WaitingLeader,
 };
+use bellwether_core::Moment;
 use serde::{Deserialize, Serialize};
 
 use super::content::{LimitedContent, read, said};

@@ -23,6 +23,7 @@ mod events;
 mod explain;
 mod explain_edge;
 mod explain_spelling;
+pub mod findings;
 mod fleet;
 mod forecast;
 mod gauges;

@@ -6,10 +6,10 @@
 
 use std::fmt::Write as _;
 
-use bellwether_core::group::consistency::StalenessBound;
-use bellwether_core::group::view::MemberView;
-use bellwether_core::group::writing_reads::PathPattern;
-use bellwether_core::group::{
+use bellwether_consistency::group::consistency::StalenessBound;
+use bellwether_consistency::group::view::MemberView;
+use bellwether_consistency::group::writing_reads::PathPattern;
+use bellwether_consistency::group::{
     Basis, ConsistencyLevel, GroupPhase, LeaderKnowledge, LeaderRouting, Member, MemberStatus, Need,
     Operation, ReadPolicy, RouteTo, RoutingInput, Set,
 };

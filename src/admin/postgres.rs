@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use axum::extract::State;
 use axum::response::Response;
-use bellwether_core::group::ConsistencyLevel;
+use bellwether_consistency::group::ConsistencyLevel;
 use bellwether_postgres::{Catalog, judge};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};

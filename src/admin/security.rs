@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use http::{HeaderMap, header};
 
-use bellwether_compile::AdminSettings;
 use bellwether_net::tls::ServerTls;
 use bellwether_net::{PeerInfo, SocketAddress};
+use bellwether_snapshot::compile::AdminSettings;
 
 /// Access rules of the admin listener.
 #[derive(Debug, Clone, Default)]

@@ -4,9 +4,11 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use arc_swap::ArcSwap;
+use bellwether_consistency::group::{
+    self, Effect, Epoch, EpochKind, GroupEvent, Observation, Position, Role,
+};
 use bellwether_core::Moment;
 use bellwether_core::arbiter::{Opinion, OpinionSource};
-use bellwether_core::group::{self, Effect, Epoch, EpochKind, GroupEvent, Observation, Position, Role};
 use bytes::Bytes;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::{BodyExt as _, Full};
@@ -19,10 +21,10 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::*;
-use bellwether_compile::dry_run;
 use bellwether_net::SocketAddress;
 use bellwether_net::tcp::{BoundSocket, ConnectOptions, ListenOptions, WorkerListener, listen, listen_unix};
 use bellwether_snapshot::cell::Cell;
+use bellwether_snapshot::compile::dry_run;
 use bellwether_telemetry::diagnostics::{LogFormat, LogLevel, subscriber};
 use bellwether_telemetry::{BuildInfo, EventDetails, EventKind, Events, Recorder, RecorderSettings, Vitals};
 

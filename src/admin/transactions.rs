@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::extract::{Path, Query, State};
 use axum::response::Response;
-use bellwether_core::transaction::{Intervention, TransactionState};
+use bellwether_consistency::transaction::{Intervention, TransactionState};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::json;

@@ -18,12 +18,12 @@ use bellwether_core::written::Key;
 use bellwether_core::{Origin, Prng};
 use tokio_util::sync::CancellationToken;
 
-use super::control_cx::ControlContext;
 use bellwether_admin::Awaited;
 use bellwether_cluster::health::{SourceOpinion, reason};
 use bellwether_cluster::outliers::EventContext;
 use bellwether_cluster::probe::{CheckOutcome, Checked, EndpointCheck};
 use bellwether_cluster::{Cluster, Endpoint, EndpointState};
+use bellwether_snapshot::control::ControlContext;
 use bellwether_telemetry::{CheckResult as Label, WorkerId};
 
 /// Health checks of one endpoint.

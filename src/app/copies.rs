@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bellwether_core::copies::CopyLog;
+use bellwether_consistency::copies::CopyLog;
 
 use super::replicas;
 use super::worker::{Handle, WorkerOrder};

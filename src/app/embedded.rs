@@ -223,7 +223,7 @@ async fn serve(
     let document =
         source().map_err(|found| io::Error::new(io::ErrorKind::InvalidInput, render::for_log(&found)))?;
     // The admin API needs a level to show and to set. This subscriber is never installed.
-    let settings = bellwether_compile::log_settings(&document);
+    let settings = bellwether_snapshot::compile::log_settings(&document);
     let (_subscriber, log) = diagnostics::subscriber(settings.level, settings.format, false, io::sink);
     let (stop, signals) = mpsc::channel(1);
     let options = StartOptions {

@@ -16,11 +16,11 @@ use bellwether_core::Moment;
 use bellwether_core::arbiter::{Opinion, OpinionSource};
 use serde::{Deserialize, Serialize};
 
-use super::epochs;
 use super::supervisor::Supervisor;
 use bellwether_admin::AdminContext;
 use bellwether_admin::override_timers::{self, SavedOverride};
 use bellwether_cluster::health::reason;
+use bellwether_leader::epochs;
 use bellwether_snapshot::StateStore;
 use bellwether_snapshot::memory::{RestoredCounts, SavedState, address_of};
 
@@ -170,9 +170,9 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use bellwether_discovery::DiscoveredEndpoint;
     use bellwether_net::SocketAddress;
     use bellwether_net::clock::Clock;
+    use bellwether_remote::discovery::DiscoveredEndpoint;
     use bellwether_telemetry::{Recorder, RecorderSettings};
 
     const FAILURE: AttemptOutcome = AttemptOutcome::Failure(Origin::Remote);

@@ -17,12 +17,11 @@ use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
-use super::control_cx::ControlContext;
-use bellwether_cluster::drill;
 use bellwether_cluster::heartbeat::HeartbeatSettings;
 use bellwether_cluster::outliers::EventContext;
 use bellwether_cluster::probe::{self, CheckOutcome, CheckTarget, EndpointCheck};
-use bellwether_cluster::{Cluster, Endpoint, EndpointState, Protocol};
+use bellwether_cluster::{Cluster, Endpoint, EndpointState, Protocol, drill};
+use bellwether_snapshot::control::ControlContext;
 
 /// Task that watches one cluster.
 pub(super) struct Watcher {

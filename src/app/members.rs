@@ -11,7 +11,7 @@ use super::supervisor::{Supervisor, seconds_since_epoch};
 use super::worker::WorkerOrder;
 use bellwether_cluster::{Cluster, Endpoint};
 use bellwether_core::status::words::one_line;
-use bellwether_discovery::{DiscoveredEndpoint, DiscoveryEvent, DiscoverySource, QueryResult};
+use bellwether_remote::discovery::{DiscoveredEndpoint, DiscoveryEvent, DiscoverySource, QueryResult};
 use bellwether_snapshot::Snapshot;
 use bellwether_telemetry::{DiscoveryResult, EventKind, WorkerId};
 

@@ -1,11 +1,11 @@
 //! The listener of `telemetry.metrics.address`, which a reload can open, move and close.
 
 use bellwether_admin as admin;
-use bellwether_compile::Plan;
 use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Span};
 use bellwether_net::Address;
 use bellwether_net::tcp::WorkerListener;
+use bellwether_snapshot::compile::Plan;
 
 use super::supervisor::Supervisor;
 

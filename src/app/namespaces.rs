@@ -6,9 +6,9 @@ use bellwether_core::Prng;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-use bellwether_compile::DiscoveryTask;
-use bellwether_discovery::kubernetes::{self, KubernetesService, NamespaceWatch, ServiceFollower};
-use bellwether_discovery::{DiscoveryEvent, DiscoverySource};
+use bellwether_remote::discovery::kubernetes::{self, KubernetesService, NamespaceWatch, ServiceFollower};
+use bellwether_remote::discovery::{DiscoveryEvent, DiscoverySource};
+use bellwether_snapshot::compile::DiscoveryTask;
 use bellwether_snapshot::registry::StateStore;
 
 /// Running watches. Dropping an entry ends its task.

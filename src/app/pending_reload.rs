@@ -19,12 +19,12 @@ use super::supervisor::Supervisor;
 use super::task_set::TaskSet;
 use super::{identity, reload};
 use bellwether_admin::ReloadReport;
-use bellwether_compile::{DiscoveryTask, Plan};
 use bellwether_config::Document;
-use bellwether_discovery::fixed::EndpointLocation;
-use bellwether_discovery::{DiscoveredEndpoint, DiscoveryEvent, DiscoverySource};
 use bellwether_net::tls::{Svid, WorkloadIdentity};
+use bellwether_remote::discovery::fixed::EndpointLocation;
+use bellwether_remote::discovery::{DiscoveredEndpoint, DiscoveryEvent, DiscoverySource};
 use bellwether_snapshot::Snapshot;
+use bellwether_snapshot::compile::{DiscoveryTask, Plan};
 use bellwether_telemetry::ReloadTrigger;
 
 /// Time for which a reload waits for its sources. Reloads that replace each other wait at most twice as long together.

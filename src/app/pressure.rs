@@ -9,9 +9,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_admin::findings::Notice;
 use bellwether_core::self_health::{MemoryState, Score, SelfMeasurements};
 use bellwether_core::shed::{Danger, Overload, OverloadGuard, OverloadLevel, ProcessSample};
-use bellwether_core::status::Notice;
 use bellwether_core::{Mode, Moment};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};

@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::status::{Http3Notice, Notice};
+use bellwether_admin::findings::{Http3Notice, Notice};
 use rustix::process::{Pid, getppid};
 use tokio::task::JoinSet;
 use tokio::time::Instant;

@@ -8,30 +8,31 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use bellwether_core::group::GroupEvent;
-use bellwether_core::status::Notice;
+use bellwether_admin::findings::Notice;
+use bellwether_consistency::group::GroupEvent;
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
 use super::checks::{self, Checker};
 use super::copies::{self, NewQueues};
 use super::heartbeats::Watcher;
-use super::leaders::LeaderKeeper;
 use super::pending_reload::{NewSources, PendingReload, ReloadRequests};
 use super::sockets::{Fresh, Sockets};
 use super::stop_times::StopTimes;
 use super::supervisor::{Supervisor, Watched};
 use super::watch::{FileWatch, WatchOptions};
 use super::worker::WorkerOrder;
-use super::{cluster_move, mesh, preflight, registry_move, replicas, report, scratch, systemd};
+use super::{mesh, preflight, replicas, report, scratch, systemd};
 use bellwether_admin::{ConfigText, Readiness, ReloadOutcome, ReloadReport, Security};
 use bellwether_cluster::{Cluster, Endpoint, probe};
-use bellwether_compile::{self as compile, Compiled, Plan};
-use bellwether_compile::{DiscoveryTask, diff};
 use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics};
-use bellwether_discovery::{self as discovery, DiscoveryEvent, Task};
+use bellwether_leader::keeper::LeaderKeeper;
+use bellwether_leader::{cluster_move, registry_move};
 use bellwether_net::tcp;
+use bellwether_remote::discovery::{self as discovery, DiscoveryEvent, Task};
+use bellwether_snapshot::compile::{self as compile, Compiled, Plan};
+use bellwether_snapshot::compile::{DiscoveryTask, diff};
 use bellwether_snapshot::{Certificates, Listener, Snapshot};
 use bellwether_telemetry::{EventKind, Recorder, ReloadResult, ReloadTrigger};
 
@@ -186,7 +187,12 @@ impl Supervisor {
         let compiled =
             scratch::on_own_heap(|| compile::compile_changes(&document, registry, running, &mut diagnostics));
         if let Some(compiled) = &compiled {
-            compile::check_same_store(&current, &compiled.snapshot, &document, &mut diagnostics);
+            bellwether_snapshot::transaction::check_same_store(
+                &current,
+                &compiled.snapshot,
+                &document,
+                &mut diagnostics,
+            );
             copies::check_same_folders(&current, &compiled.snapshot, &document, &mut diagnostics);
             compiled.plan.check_emptied_paths(&self.plan, &mut diagnostics);
             copies::inherit(&current, &compiled.snapshot);
@@ -414,14 +420,13 @@ impl Supervisor {
     /// Starts the source of a cluster.
     pub(super) fn start_source(
         &mut self,
-        source: &DiscoveryTask,
+        task: &DiscoveryTask,
         options: WatchOptions,
         events: mpsc::Sender<DiscoveryEvent>,
         cancel: CancellationToken,
     ) {
-        let task = &source;
         let mut resolver = Arc::clone(&self.resolver);
-        if let Some(servers) = &source.name_servers {
+        if let Some(servers) = &task.name_servers {
             Arc::make_mut(&mut resolver).servers = Some(servers.clone());
         }
         let context = Task {
@@ -539,12 +544,18 @@ impl Supervisor {
                     controller.share_leader(&self.plan, &cluster.name, leadership, cancel.clone());
                 }
                 let group = Arc::clone(&leadership.group);
-                let watch = cluster_move::watch(Arc::clone(&cluster.name), group, self.control_cx());
+                let watch = cluster_move::watch(
+                    Arc::clone(&cluster.name),
+                    group,
+                    self.control_cx(),
+                    Arc::clone(&self.origins),
+                );
                 tokio::spawn(cancel.clone().run_until_cancelled_owned(watch));
                 let keeper = LeaderKeeper {
                     cluster: Arc::clone(&cluster.name),
                     control_cx: self.control_cx(),
                     epochs: self.epochs.clone(),
+                    origins: Arc::clone(&self.origins),
                     awaited: Some(Readiness::wait_for(
                         &self.admin.readiness,
                         format!("cluster {}: first leader probe", cluster.name),

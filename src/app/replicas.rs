@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use bellwether_core::copies::CopyStatus;
-use bellwether_core::register::roster::Places;
+use bellwether_consistency::copies::CopyStatus;
+use bellwether_consistency::register::roster::Places;
 
 use super::copies::place;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics};

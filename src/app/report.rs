@@ -8,9 +8,9 @@ use bellwether_core::retry::PerTry;
 use super::sockets::Sockets;
 use bellwether_admin::{ReloadOutcome, ReloadReport};
 use bellwether_cluster::{Cluster, probe};
-use bellwether_compile::Plan;
 use bellwether_config::diagnostic::Diagnostics;
 use bellwether_config::{Mask, render};
+use bellwether_snapshot::compile::Plan;
 use bellwether_snapshot::{Action, Breakers, Listener, Retry, RetryMethods, Route, Snapshot, Target, Tcp};
 use bellwether_telemetry::{AccessLog, AccessOutput, Sink};
 

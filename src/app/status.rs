@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::status::{Notice, empty_path};
+use bellwether_admin::findings::{Notice, empty_path};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::reload::body_files;
 use super::supervisor::Supervisor;
 use super::systemd;
 use bellwether_admin::{AdminContext, ReloadOutcome, ReloadReport};
-use bellwether_discovery::DiscoveryEvent;
+use bellwether_remote::discovery::DiscoveryEvent;
 
 /// Interval at which the configuration files are compared with those of the last reload.
 const COMPARE: Duration = Duration::from_secs(4);

@@ -21,11 +21,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::access_files::{AccessFiles, AccessNews, Lifecycle};
 use super::acme::AcmeTask;
-use super::control_cx::ControlContext;
 use super::drain::{Leaving, Replacement};
-use super::epochs::Epochs;
 use super::namespaces::NamespaceTasks;
-use super::origins::Origins;
 use super::pending_reload::{self, PendingReload};
 use super::sockets::{Fresh, Sockets};
 use super::stop_times::StopTimes;
@@ -40,14 +37,17 @@ use bellwether_admin::{AdminContext, Awaited, OperatorCommand};
 use bellwether_cluster::health::{self, SourceOpinion};
 use bellwether_cluster::outliers::EventContext;
 use bellwether_cluster::{Cluster, heartbeat, probe};
-use bellwether_compile::{DiscoveryTask, Plan};
 use bellwether_config::Document;
 use bellwether_config::diagnostic::Diagnostics;
-use bellwether_discovery::{self as discovery, DiscoveryEvent};
+use bellwether_leader::epochs::Epochs;
+use bellwether_leader::origins::Origins;
 use bellwether_net::SocketAddress;
 use bellwether_net::clock::Clock;
 use bellwether_net::tls::WorkloadIdentity;
+use bellwether_remote::discovery::{self as discovery, DiscoveryEvent};
 use bellwether_snapshot::cell::Cell;
+use bellwether_snapshot::compile::{DiscoveryTask, Plan};
+use bellwether_snapshot::control::ControlContext;
 use bellwether_snapshot::memory::address_of;
 use bellwether_snapshot::registry::StateStore;
 use bellwether_snapshot::{Certificates, Snapshot};
@@ -423,7 +423,6 @@ impl Supervisor {
     /// Context with which tasks report opinions about endpoints.
     pub(super) fn control_cx(&self) -> ControlContext {
         ControlContext {
-            origins: Arc::clone(&self.origins),
             cell: Arc::clone(&self.cell),
             clock: self.clock,
             events: Arc::clone(&self.events),

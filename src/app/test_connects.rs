@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use super::control_cx::ControlContext;
 use bellwether_cluster::Cluster;
+use bellwether_snapshot::control::ControlContext;
 
 /// Tests all endpoints of `cluster` that are due, each in a separate task that ends with the connect timeout.
 pub(super) fn test_connect(cluster: &Arc<Cluster>, control_cx: &ControlContext) {

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use super::sockets::Sockets;
 use super::worker::Parts;
-use bellwether_compile::Plan;
 use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_raft::{Voter, VoterChange, VoterFileError, VoterSettings};
+use bellwether_snapshot::compile::Plan;
 use bellwether_telemetry::{EventDetails, EventKind};
 
 /// Starts the voter if this proxy is one. The reason of an error is added to the diagnostics.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bellwether_core::group::cached::Provenance;
+use bellwether_consistency::group::cached::Provenance;
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_telemetry::NotStored;
 use http::{StatusCode, header};

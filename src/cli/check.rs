@@ -6,11 +6,11 @@ use std::process::ExitCode;
 
 use clap::{Args, ValueEnum};
 
-use bellwether_compile::{self as compile, Compiled};
 use bellwether_config::advice::advise;
 use bellwether_config::check::{same_registries, surprises};
 use bellwether_config::render::{self, Look};
 use bellwether_config::{ConfigReader, Diagnostic, Diagnostics, Document, Severity};
+use bellwether_snapshot::compile::{self as compile, Compiled};
 
 /// Default locations of the configuration file.
 const SEARCHED: [&str; 2] = ["./bellwether.yaml", "/etc/bellwether/bellwether.yaml"];

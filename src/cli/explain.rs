@@ -17,11 +17,11 @@ use super::status::text;
 use bellwether_admin::{
     EndpointChoice, ExplainedRequest, Explanation, HeaderValues, Unresolved, explain_statement, explain_with,
 };
-use bellwether_compile::{self as compile, Workload};
 use bellwether_config::check::is_workload;
 use bellwether_config::cluster::{Discovery, Role};
 use bellwether_config::units::{ConfigAddress, ConfigHost};
 use bellwether_config::{Document, Mask};
+use bellwether_snapshot::compile::{self as compile, Workload};
 
 /// Shows how a request would be handled.
 #[derive(Debug, Args)]

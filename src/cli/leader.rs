@@ -8,7 +8,7 @@ use std::fmt::Write as _;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bellwether_core::group::hold::HoldRefusal;
+use bellwether_consistency::group::hold::HoldRefusal;
 use bellwether_core::status::words::counted;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};

@@ -14,10 +14,10 @@ use bellwether_app::sockets::Sockets;
 use bellwether_app::systemd::Activated;
 use bellwether_app::upgrade::{Inherited, Successor};
 use bellwether_app::{self as app, ProcessEnd, RunningProxy, Signal, Source, StartOptions};
-use bellwether_compile as compile;
 use bellwether_config::Document;
 use bellwether_config::read::ConfigReader;
-use bellwether_link::{PodFiles, SidecarLink};
+use bellwether_remote::link::{PodFiles, SidecarLink};
+use bellwether_snapshot::compile;
 use bellwether_telemetry::diagnostics;
 
 /// Starts the proxy in the foreground, watches its file, drains on SIGTERM.

@@ -29,7 +29,7 @@ use super::http2_support::Http2Support;
 use super::last_failure::LastFailure;
 use super::liveness::Watched;
 use super::pool::EndpointConnections;
-use bellwether_core::group::writing_reads::ReplicaCredit;
+use bellwether_consistency::group::writing_reads::ReplicaCredit;
 use bellwether_net::SocketAddress;
 use bellwether_net::drill::DrillSwitch;
 use bellwether_telemetry::EndpointMetrics;

@@ -1,7 +1,7 @@
 //! Gate of a cluster: the places under its limits, and the queue of requests that wait for one.
 //!
 //! A `ClusterSeat` is a place at the cluster or at one of its endpoints. All workers share the counts. Dropping a seat
-//! wakes the waiter that is next by priority, [fairness](bellwether_core::fair) and time; it is not handed the place, because only the waiter knows which
+//! wakes the waiter that is next by priority, [fairness](bellwether_core::queue::fair) and time; it is not handed the place, because only the waiter knows which
 //! endpoint can serve it. Waiting costs a lock and an allocation, but only when a limit is reached; a seat costs two
 //! atomic operations, and without a limit there is no seat.
 //!
@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, LazyLock, OnceLock};
 
 use bellwether_core::Moment;
-use bellwether_core::fair::{Flow, Holders, Shares};
-use bellwether_core::line::{Line, LineLength, Spot};
+use bellwether_core::queue::fair::{Flow, Holders, Shares};
+use bellwether_core::queue::line::{Line, LineLength, Spot};
 use bellwether_core::shed::Priority;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

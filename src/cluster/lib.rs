@@ -38,22 +38,21 @@ mod testing;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use bellwether_consistency::group::{Member, Operation, Set};
 use bellwether_core::adaptive::{LimitSample, Readings};
 use bellwether_core::arbiter::{Availability, OpinionSource};
 use bellwether_core::balance::{Balancer, Load};
 use bellwether_core::breaker::AdmissionForecast;
 use bellwether_core::budget::Budget;
 use bellwether_core::ejection::Probe;
-use bellwether_core::group::{Member, Operation, Set};
 use bellwether_core::last_response::LastResponse;
 use bellwether_core::limit::RequestClass;
-use bellwether_core::panic;
 pub use bellwether_core::pick::NoPick;
 use bellwether_core::pick::{self, AttemptNeeds, PickReason, Preference, Probing};
 use bellwether_core::shed::Priority;
 use bellwether_core::slow_start::{self, SlowStart};
 use bellwether_core::written::Key;
-use bellwether_core::{Mode, Moment, Prng};
+use bellwether_core::{Mode, Moment, Prng, panic};
 use smallvec::SmallVec;
 
 pub use self::accept_queue::with_time_left;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-pub use bellwether_core::group::{Durability, OnConflict};
+pub use bellwether_consistency::group::{Durability, OnConflict};
 use http::{HeaderName, Method};
 
 use super::table::{List, Many, Map, Sp, object, words};

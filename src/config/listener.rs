@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_core::group::Operation;
+use bellwether_consistency::group::Operation;
 use http::HeaderName;
 
 use super::edge::AllowList;

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::group::CapPreference;
+pub use bellwether_consistency::group::consistency::OnStale;
 pub use bellwether_core::Mode;
-use bellwether_core::group::CapPreference;
-pub use bellwether_core::group::consistency::OnStale;
 pub use bellwether_core::shed::Priority;
 use bellwether_core::turn;
 use bellwether_route::HashKey;

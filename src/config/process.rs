@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use bellwether_consistency::group::Operation;
 use bellwether_core::Mode;
-use bellwether_core::group::Operation;
 
 use super::table::{Many, Map, Sp, object, words};
 use super::tls::{ClusterTls, ListenerTls};

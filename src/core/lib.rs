@@ -21,8 +21,6 @@
 //! * [`arbiter`] decides which endpoints may be picked, from the opinions of [`health`], [`heartbeat`] and [`phi`], and
 //!   of [`outlier`] (with [`recent`] response times) and [`ejection`]. [`self_health`] limits how far these are trusted,
 //!   [`mod@panic`] applies when no endpoint is left, and [`pick`] puts it together.
-//! * [`group`] is about endpoints that replicate the same data: which one leads, and what may be read where.
-//! * [`transaction`] completes a chain of requests, or undoes it.
 //! * [`status`] tells operators what is wrong.
 //! * [`text`] reads files in the encodings in which they were saved.
 
@@ -37,13 +35,10 @@ pub mod breaker;
 pub mod buckets;
 pub mod budget;
 pub mod bulkhead;
-pub mod copies;
 pub mod deadline;
 pub mod egress;
 pub mod ejection;
-pub mod fair;
 pub mod flow;
-pub mod group;
 pub mod hang;
 pub mod hash;
 pub mod health;
@@ -53,7 +48,6 @@ pub mod histogram;
 pub mod idle;
 pub mod last_response;
 pub mod limit;
-pub mod line;
 pub mod mode;
 pub mod moment;
 pub mod outcome;
@@ -67,7 +61,6 @@ pub mod queue;
 pub mod rate;
 pub mod reason;
 pub mod recent;
-pub mod register;
 pub mod renewal;
 pub mod retry;
 pub mod rng;
@@ -79,7 +72,6 @@ pub mod standby;
 pub mod status;
 mod sync;
 pub mod text;
-pub mod transaction;
 pub mod turn;
 pub mod versioned;
 pub mod window;

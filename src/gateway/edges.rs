@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use bellwether_link::protocol::Report;
+use bellwether_remote::link::protocol::Report;
 use bellwether_translate::Name;
 use bellwether_translate::workload::AUDIENCE;
 use serde::de::DeserializeOwned;

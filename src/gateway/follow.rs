@@ -8,9 +8,9 @@ use std::path::{Path, PathBuf};
 use std::fs;
 use std::time::Duration;
 
-use bellwether_link::protocol::first_error;
-use bellwether_link::traffic::TrafficReport;
-use bellwether_link::{Files, Folder, Link};
+use bellwether_remote::link::protocol::first_error;
+use bellwether_remote::link::traffic::TrafficReport;
+use bellwether_remote::link::{Files, Folder, Link};
 use bellwether_translate::mesh::IDENTITY_WANTED;
 use bellwether_translate::workload;
 use http::{Request, StatusCode, header};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-pub(crate) use bellwether_link::protocol::{MAX_WAIT_SECONDS, SERVER_NAME};
+pub(crate) use bellwether_remote::link::protocol::{MAX_WAIT_SECONDS, SERVER_NAME};
 use bellwether_translate::Stamp;
 use serde::{Deserialize, Serialize};
 

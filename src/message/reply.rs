@@ -10,8 +10,8 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
+use bellwether_consistency::group::fence::WriteOutcome;
 use bellwether_core::Reason;
-use bellwether_core::group::fence::WriteOutcome;
 use bellwether_headers::Headers;
 use bytes::Bytes;
 use http::header::{self, HeaderMap, HeaderName, HeaderValue};

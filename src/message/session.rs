@@ -1,6 +1,6 @@
 //! Session tokens: in a cookie per cluster, or in `x-bellwether-session`.
 //!
-//! The content of a token is defined by [`bellwether_core::group::token`]; here tokens are signed, and accepted only with a valid
+//! The content of a token is defined by [`bellwether_consistency::group::token`]; here tokens are signed, and accepted only with a valid
 //! signature. All proxies of a fleet have the same keys and accept each other's tokens. The first key signs; the others are
 //! previous and future ones, so that keys can be changed without losing a session.
 //!
@@ -9,7 +9,7 @@
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use aws_lc_rs::{digest, hmac, rand};
-use bellwether_core::group::token::{DOMAIN, GroupId, MAC, Token, TokenError, seal};
+use bellwether_consistency::group::token::{DOMAIN, GroupId, MAC, Token, TokenError, seal};
 use bellwether_headers::{Headers, ValueRef, cookie};
 use http::header::{self, HeaderName, HeaderValue};
 
@@ -236,8 +236,8 @@ fn cookie_name(cluster: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_core::group::token::TokenEntry;
-    use bellwether_core::group::{Epoch, EpochKind, Lineage, Position};
+    use bellwether_consistency::group::token::TokenEntry;
+    use bellwether_consistency::group::{Epoch, EpochKind, Lineage, Position};
 
     use super::*;
 

@@ -6,10 +6,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::fair::Flow;
-use bellwether_core::group::Operation;
+use bellwether_consistency::group::Operation;
 use bellwether_core::limit::RequestClass;
 use bellwether_core::overload::Source;
+use bellwether_core::queue::fair::Flow;
 use bellwether_core::queue::wait_until;
 use bellwether_core::shed::{OverloadLevel, Priority};
 use bellwether_core::written::Key;

@@ -7,8 +7,8 @@ use std::cell::{OnceCell, RefCell, RefMut};
 use std::future::poll_fn;
 use std::pin::Pin;
 
+use bellwether_consistency::group::{Basis, ConsistencyLevel, Member, Operation, Set};
 use bellwether_core::Moment;
-use bellwether_core::group::{Basis, ConsistencyLevel, Member, Operation, Set};
 
 use crate::worker::Worker;
 use bellwether_cluster::group::placement::Placement;

@@ -5,12 +5,14 @@
 
 pub mod client;
 pub mod collector;
+pub mod discovery;
 mod error;
 pub mod fleet;
 pub mod grpc;
 pub mod http2;
 pub mod jwks;
 pub mod kubernetes;
+pub mod link;
 pub mod otel_variables;
 pub mod redis;
 mod server;

@@ -16,9 +16,9 @@ use super::unchanged::{Unchanged as _, compare};
 use bellwether_cluster::active_breaker::{ActiveBreaker, BreakerSpec};
 use bellwether_cluster::group::Leadership;
 use bellwether_cluster::{Cluster, ClusterSettings, Endpoint, EndpointState};
-use bellwether_discovery::DiscoveredEndpoint;
 use bellwether_net::tls::ClientTls;
 use bellwether_net::{Address, SocketAddress};
+use bellwether_remote::discovery::DiscoveredEndpoint;
 
 /// All properties of a cluster except its members.
 #[derive(Debug, Clone)]

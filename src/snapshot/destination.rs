@@ -14,9 +14,8 @@ use tokio::sync::watch;
 
 use super::mesh::OwnPod;
 use super::{Direction, Listener};
-use bellwether_discovery::kubernetes::ServiceDirectory;
-use bellwether_route::RouteTable;
-use bellwether_route::{HostPattern, MatchSettings};
+use bellwether_remote::discovery::kubernetes::ServiceDirectory;
+use bellwether_route::{HostPattern, MatchSettings, RouteTable};
 
 /// Number of copies at which all are forgotten. Open connections keep theirs.
 const MAX_COPIES: usize = 1024;

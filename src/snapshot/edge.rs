@@ -4,24 +4,26 @@
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bellwether_core::spiffe::IdPattern;
-use http::{HeaderName, HeaderValue, Uri};
-use ipnet::IpNet;
-
-use super::cache::CacheRules;
-use super::files::{BufferSpace, FileRules};
-use bellwether_message::claims::{ClaimName, ClaimRule};
-use bellwether_message::compression::CompressionRules;
-use bellwether_message::cors::CorsRules;
-use bellwether_message::edits::HeaderEdits;
-use bellwether_message::jwt::{Audiences, BearerToken, IssuerKeys};
+use crate::allow::AccessRule;
+use crate::cache::CacheRules;
+use crate::compile::CompileContext;
+use crate::compile::sharing::once;
+use crate::files::{self, BufferSpace, FileRules};
+use crate::shares::Share;
+use crate::unchanged::{Unchanged as _, compare};
+use crate::{Action, FallbackTo, Route, Target, allow};
+use bellwether_config::check::empty_condition;
+use bellwether_config::cluster::Cluster;
+use bellwether_config::edge::{Compression, Cors, StatusOr};
+use bellwether_config::policy::{Fallback, PageClients, Policy};
+use bellwether_config::units::is_token;
+use bellwether_config::{Advice, Many, Sp, advice, route as written};
+use bellwether_message::compression::{CompressionRules, DEFAULT_TYPES, is_message_stream};
+use bellwether_message::cors::{CorsRules, origin_pattern};
+use bellwether_message::grpc_web::REQUEST_HEADERS;
 use bellwether_message::request_field::RequestField;
-use bellwether_message::sign_in::SignInPage;
-use bellwether_message::users::UserFile;
-use bellwether_remote::jwks::JwksSource;
-use bellwether_route::addresses::Addresses;
+use bellwether_message::sticky::StickyCookie;
 
 /// Edge settings of a route.
 #[derive(Debug, Default)]
@@ -57,6 +59,12 @@ pub struct EdgeRules {
     pub cache: Option<Box<CacheRules>>,
 }
 
+compare!(EdgeRules {
+    equal: max_body, cors, compression, grpc_web, error_page, is_sticky, is_to_login_service, files,
+        request_buffer, response_buffer, fields, has_https_redirects, cache;
+    unchanged: allow;
+});
+
 impl EdgeRules {
     /// True if `allow` neither admits nor refuses this client by its address and certificate alone.
     pub fn asks_for_login(&self, client: IpAddr, peer: Option<&str>) -> bool {
@@ -66,212 +74,6 @@ impl EdgeRules {
     }
 }
 
-/// An entry of `allow`. All its conditions must hold.
-#[derive(Debug)]
-pub struct AccessRule {
-    /// Allowed addresses.
-    pub networks: AllowedNetworks,
-    /// Patterns, one of which must match the SPIFFE ID of the client; none if it needs no ID.
-    pub peers: Option<Box<[IdPattern]>>,
-    /// Basic authentication.
-    pub users: Option<PasswordRule>,
-    /// Bearer tokens.
-    pub jwt: Option<TokenRule>,
-    /// Forward authentication.
-    pub login: Option<LoginService>,
-}
-
-impl AccessRule {
-    /// True if the conditions on the client's address and on its SPIFFE ID hold.
-    pub fn admits_connection(&self, client: IpAddr, peer: Option<&str>) -> bool {
-        self.networks.admit(client) && self.admits_peer(peer)
-    }
-
-    fn admits_peer(&self, peer: Option<&str>) -> bool {
-        self.peers
-            .as_ref()
-            .is_none_or(|peers| IdPattern::any_matches(peers, peer))
-    }
-
-    /// True if there is a condition that only a request can meet.
-    pub const fn needs_request(&self) -> bool {
-        self.users.is_some() || self.jwt.is_some() || self.login.is_some()
-    }
-
-    /// Headers in which this entry tells the service who the client is.
-    pub fn identity_headers(&self) -> impl Iterator<Item = &HeaderName> {
-        let claims = self.jwt.iter().flat_map(|jwt| &jwt.headers).map(|(name, _)| name);
-        claims.chain(self.login.iter().flat_map(|login| &login.copy))
-    }
-}
-
-/// Networks from which clients may come.
-#[derive(Debug, PartialEq)]
-pub enum AllowedNetworks {
-    /// Every client.
-    Any,
-    /// A short list, as it is written.
-    Short(Box<[Addresses]>),
-    /// A long list, prepared for binary search.
-    Long {
-        /// The entries that are files.
-        files: Box<[Addresses]>,
-        /// The others in ascending order, without those that lie within another.
-        blocks: Box<[IpNet]>,
-    },
-}
-
-impl AllowedNetworks {
-    /// Length up to which a list stays as written, because reading it is as quick as a search.
-    pub const SHORT: usize = 32;
-
-    /// Admits the clients that one of these entries has.
-    pub fn new(entries: Vec<Addresses>) -> Self {
-        if entries.len() <= Self::SHORT {
-            return Self::Short(entries.into());
-        }
-        let mut files = Vec::new();
-        let mut blocks = Vec::new();
-        for entry in entries {
-            match entry {
-                Addresses::Fixed(block) => blocks.push(block),
-                Addresses::File(_) if files.contains(&entry) => {}
-                Addresses::File(_) => files.push(entry),
-            }
-        }
-        blocks.sort_unstable_by_key(|block| (block.network(), block.prefix_len()));
-        blocks.dedup_by(|later, earlier| earlier.contains(&*later));
-        Self::Long {
-            files: files.into(),
-            blocks: blocks.into(),
-        }
-    }
-
-    /// True unless every client is admitted.
-    pub const fn restricts(&self) -> bool {
-        !matches!(self, Self::Any)
-    }
-
-    /// The entries; none if every client is admitted.
-    pub fn listed(&self) -> Option<Vec<Addresses>> {
-        match self {
-            Self::Any => None,
-            Self::Short(entries) => Some(entries.to_vec()),
-            Self::Long { files, blocks } => {
-                let blocks = blocks.iter().copied().map(Addresses::Fixed);
-                Some(files.iter().cloned().chain(blocks).collect())
-            }
-        }
-    }
-
-    /// True if a client may come from this address. IPv4 clients of a dual-stack socket count as IPv4.
-    pub fn admit(&self, client: IpAddr) -> bool {
-        match self {
-            Self::Any => true,
-            Self::Short(entries) => entries.iter().any(|entry| entry.contains(client)),
-            Self::Long { files, blocks } => {
-                let client = client.to_canonical();
-                let after = blocks.partition_point(|block| block.network() <= client);
-                blocks[..after]
-                    .last()
-                    .is_some_and(|block| block.contains(&client))
-                    || files.iter().any(|file| file.contains(client))
-            }
-        }
-    }
-}
-
-/// Settings of basic authentication.
-#[derive(Debug)]
-pub struct PasswordRule {
-    /// Name of the file, as written.
-    pub name: String,
-    /// Content of the file.
-    pub file: Arc<UserFile>,
-}
-
-impl PasswordRule {
-    /// Value of `WWW-Authenticate`. All routes have one realm, so that a browser asks once for a site.
-    pub const CHALLENGE: HeaderValue =
-        HeaderValue::from_static("Basic realm=\"restricted\", charset=\"UTF-8\"");
-}
-
-/// Settings of bearer tokens.
-#[derive(Debug)]
-pub struct TokenRule {
-    /// Keys of the issuer.
-    pub keys: TokenKeys,
-    /// Required issuer.
-    pub issuer: String,
-    /// Accepted audiences.
-    pub audiences: Audiences,
-    /// Types, of which a token must have one; none for the general ones.
-    pub types: Option<Vec<String>>,
-    /// Conditions on claims, all of which must hold.
-    pub require: Vec<ClaimRule>,
-    /// Headers that are set from claims.
-    pub headers: Vec<(HeaderName, ClaimName)>,
-}
-
-/// Keys of an issuer.
-#[derive(Debug)]
-pub enum TokenKeys {
-    /// Fetched from an address.
-    Fetched(Arc<JwksSource>),
-    /// Read from a file, and replaced when that changes.
-    File(Arc<IssuerKeys>),
-}
-
-impl TokenRule {
-    /// Checks that a token is valid here, apart from its signature.
-    ///
-    /// # Errors
-    /// A description for the client.
-    pub fn check(&self, token: &BearerToken<'_>, since_epoch: Duration) -> Result<(), &'static str> {
-        if self.issuer.trim().is_empty() {
-            return Err("the token is from another issuer");
-        }
-        token.check_claims(&self.issuer, &self.audiences, since_epoch.as_secs_f64())?;
-        token.check_type(self.types.as_deref())
-    }
-
-    /// Checks that a valid token has the required claims.
-    ///
-    /// # Errors
-    /// A description for the client.
-    pub fn permits(&self, token: &BearerToken<'_>) -> Result<(), String> {
-        self.require.iter().try_for_each(|rule| rule.check(token))
-    }
-}
-
-/// Settings of forward authentication.
-#[derive(Debug)]
-pub struct LoginService {
-    /// Name of the cluster.
-    pub cluster: String,
-    /// Index of the route to that cluster, which no listener has.
-    pub route: u32,
-    /// Path and query of the request.
-    pub target: Uri,
-    /// Headers of the response that the route's service gets.
-    pub copy: Box<[HeaderName]>,
-    /// `Host` of the request, in place of the client's.
-    pub host: Option<HeaderValue>,
-    /// Page to which a 401 sends browsers.
-    pub sign_in: Option<SignInPage>,
-    /// What is special about the request; none if the service is asked in the usual way.
-    pub question: Option<LoginQuestion>,
-}
-
-/// `method` and `headers` of `forward_auth`.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub struct LoginQuestion {
-    /// Method of the question.
-    pub method: http::Method,
-    /// Changes to its headers.
-    pub headers: HeaderEdits,
-}
-
 /// Statuses at which the direct response of a fallback replaces the body.
 #[derive(Debug, PartialEq)]
 pub struct ErrorPage {
@@ -279,4 +81,278 @@ pub struct ErrorPage {
     pub statuses: Box<[RangeInclusive<u16>]>,
     /// True if not only browsers get the page.
     pub is_for_all: bool,
+}
+
+/// Edge settings of a route whose other fields are compiled; none if it has none.
+pub(crate) fn rules(
+    route: &Route,
+    written: &written::Route,
+    policy: &Policy,
+    cx: &mut CompileContext<'_>,
+) -> Option<Box<EdgeRules>> {
+    let action = &route.action;
+    let (entries, fallback) = (&policy.allow.0, policy.fallback.value.as_deref());
+    let last = fallback.and_then(|fallback| cx.clusters.get(fallback.cluster.as_ref()?.as_str()));
+    let mut reached = action
+        .clusters()
+        .iter()
+        .chain(last)
+        .filter_map(|id| cx.written_cluster(*id));
+    let grpc_web = policy.grpc_web.value;
+    let is_sticky = reached.any(|(_, cluster)| cluster.sticky.is_some());
+    let files = (written.files.as_ref()).map(|folder| Arc::new(files::rules(folder, action, cx)));
+    // Transactions and copies read their requests to the end themselves.
+    let (buffers_requests, buffers_responses) = match (&policy.buffer.value, action) {
+        (Some(buffer), Action::Forward(target)) => (
+            buffer.requests.value && !matches!(target, Target::Replicated(_)),
+            buffer.responses.value,
+        ),
+        _ => (false, false),
+    };
+    let mut used_fields = Vec::new();
+    let of_files = files.iter().flat_map(|files| files.headers.request_fields());
+    for field in fields(route).into_iter().chain(of_files) {
+        if !used_fields.contains(field) {
+            used_fields.push(field.clone());
+        }
+    }
+    let rules = EdgeRules {
+        is_sticky,
+        is_to_login_service: false,
+        allow: (!entries.is_empty()).then(|| {
+            let rules = allow::rules(&policy.allow, cx);
+            // A route with an empty condition admits nobody.
+            match empty_condition(&written.matches, &cx.out.sources) {
+                Some(_) => Arc::from([]),
+                None => rules,
+            }
+        }),
+        max_body: policy
+            .max_body_size
+            .as_ref()
+            .map(|limit| limit.value.map(|size| size.0)),
+        cors: policy
+            .cors
+            .value
+            .as_ref()
+            .map(|written| cors(written, grpc_web, cx)),
+        grpc_web,
+        compression: policy
+            .compression
+            .value
+            .as_ref()
+            .map(|written| compression(written, cx)),
+        error_page: fallback.and_then(error_page),
+        files,
+        request_buffer: buffers_requests.then(|| files::buffer_space(cx)),
+        response_buffer: buffers_responses.then(|| files::buffer_space(cx)),
+        fields: used_fields,
+        has_https_redirects: (written.rewrite.as_ref()).is_some_and(|rewrite| rewrite.https_redirects.value),
+        cache: crate::cache::rules(route, written, policy, cx).map(Box::new),
+    };
+    // A request keeps its share with the state of its edge steps.
+    let has_shares = matches!(action, Action::Forward(Target::Shares(_)));
+    (has_shares || !rules.is_unchanged(&EdgeRules::default())).then(|| Box::new(rules))
+}
+
+/// Fields of all templates in a route.
+fn fields(route: &Route) -> Vec<&RequestField> {
+    let mut all: Vec<_> = route.request_headers.request_fields().collect();
+    all.extend(route.response_headers.request_fields());
+    all.extend(route.rewrite.iter().flat_map(|rewrite| rewrite.request_fields()));
+    if let Some(FallbackTo::Direct(page)) = route.fallback.as_ref().map(|fallback| &fallback.to) {
+        all.extend(page.request_fields());
+    }
+    match &route.action {
+        Action::Redirect(redirect) => all.extend(redirect.request_fields()),
+        Action::Direct(direct) => all.extend(direct.request_fields()),
+        Action::Forward(Target::Shares(shares)) => {
+            for share in &shares.entries {
+                if let Share::Cluster {
+                    request_headers,
+                    response_headers,
+                    ..
+                } = share
+                {
+                    all.extend(
+                        request_headers
+                            .request_fields()
+                            .chain(response_headers.request_fields()),
+                    );
+                }
+            }
+        }
+        Action::Forward(_) | Action::AcmeChallenge(_) | Action::Transaction(_) => {}
+    }
+    all
+}
+
+fn cors(written: &Cors, grpc_web: bool, cx: &mut CompileContext<'_>) -> CorsRules {
+    let credentials = written.credentials.value;
+    CorsRules {
+        origins: once(
+            cx,
+            |shared| &mut shared.origins,
+            (written.origins.span, must_name_origins(written)),
+            |cx| origins(written, cx),
+        ),
+        methods: once(
+            cx,
+            |shared| &mut shared.names,
+            (written.methods.span, "methods"),
+            |_| {
+                written
+                    .methods
+                    .iter()
+                    .map(|method| method.as_str().to_owned())
+                    .collect()
+            },
+        ),
+        headers: match &written.headers {
+            Some(names) => once(
+                cx,
+                |shared| &mut shared.names,
+                (
+                    names.span,
+                    if grpc_web {
+                        "headers with gRPC-Web"
+                    } else {
+                        "headers"
+                    },
+                ),
+                |_| {
+                    let implied = REQUEST_HEADERS.into_iter().filter(|_| grpc_web);
+                    let listed = names.iter().map(|name| name.as_str());
+                    listed.chain(implied).map(str::to_owned).collect()
+                },
+            ),
+            None => ["*".to_owned()].into(),
+        },
+        expose: once(
+            cx,
+            |shared| &mut shared.exposed,
+            written.expose.span,
+            |_| {
+                let exposed: Vec<&str> = written.expose.iter().map(|name| name.as_str()).collect();
+                exposed.join(", ").parse().ok().filter(|_| !exposed.is_empty())
+            },
+        ),
+        credentials,
+        max_age: written.max_age.as_secs(),
+    }
+}
+
+fn must_name_origins(written: &Cors) -> bool {
+    written.credentials.value && !written.insecure_any_origin.value
+}
+
+fn origins(written: &Cors, cx: &mut CompileContext<'_>) -> Arc<[String]> {
+    let mut origins = Vec::new();
+    if written.origins.is_empty() {
+        cx.error(
+            "E0632",
+            "`origins` is empty",
+            written.origins.span,
+            "name at least one origin",
+        );
+    }
+    for origin in written.origins.iter() {
+        match origin_pattern(origin) {
+            Ok(pattern) if pattern == "*" && must_name_origins(written) => cx.error(
+                "E0632",
+                "`credentials` cannot be allowed for every origin",
+                origin.span,
+                "any site could act as the user; list the allowed origins",
+            ),
+            Ok(pattern) => origins.push(pattern),
+            Err(why) => cx.error(
+                "E0632",
+                format!("`{}` is not an origin", origin.value),
+                origin.span,
+                Advice::with_samples(why, &["https://app.example"]),
+            ),
+        }
+    }
+    origins.into()
+}
+
+fn compression(written: &Compression, cx: &mut CompileContext<'_>) -> CompressionRules {
+    CompressionRules {
+        types: match &written.types {
+            Some(listed) => once(
+                cx,
+                |shared| &mut shared.names,
+                (listed.span, "types"),
+                |cx| media_types(listed, cx),
+            ),
+            None => DEFAULT_TYPES.map(str::to_owned).into(),
+        },
+        min_size: written.min_size.0,
+    }
+}
+
+fn media_types(listed: &Sp<Many<String>>, cx: &mut CompileContext<'_>) -> Arc<[String]> {
+    if listed.is_empty() {
+        cx.error(
+            "E0633",
+            "`types` is empty",
+            listed.span,
+            "name at least one media type",
+        );
+    }
+    let types: Arc<[String]> = listed.iter().map(|name| name.to_ascii_lowercase()).collect();
+    for (name, written) in types.iter().zip(listed.iter()) {
+        let has_form = name
+            .split_once('/')
+            .is_some_and(|(kind, subtype)| is_token(kind) && is_token(subtype));
+        if !has_form || name.matches('*').count() > 1 {
+            let label = "a type looks like `text/html` or `text/*`";
+            cx.error(
+                "E0633",
+                format!("`{name}` is not a media type"),
+                written.span,
+                label,
+            );
+        } else if is_message_stream(name) {
+            let label = advice!("clients read this type as a stream, one message at a time; remove " RemoveMarked("it") " from the list");
+            cx.error(
+                "E0633",
+                format!("`{name}` is never compressed"),
+                written.span,
+                label,
+            );
+        }
+    }
+    types
+}
+
+fn error_page(written: &Fallback) -> Option<ErrorPage> {
+    written.direct_response.as_ref()?;
+    let statuses: Box<[_]> = written
+        .when
+        .iter()
+        .filter_map(|when| match &when.value {
+            StatusOr::Status(range) => Some(range.from..=range.to),
+            StatusOr::Word(_) => None,
+        })
+        .collect();
+    (!statuses.is_empty()).then(|| ErrorPage {
+        statuses,
+        is_for_all: written.clients.value == PageClients::All,
+    })
+}
+
+/// Sticky cookie of a cluster.
+pub(crate) fn sticky(name: &str, cluster: &Cluster) -> Option<Arc<StickyCookie>> {
+    let written = cluster.sticky.value.as_ref()?;
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
+    let name = match &written.cookie {
+        Some(cookie) => cookie.value.clone(),
+        None if name.chars().all(is_plain) => format!("__bellwether_e_{name}"),
+        None => format!("__bellwether_e_{:x}", xxhash_rust::xxh3::xxh3_64(name.as_bytes())),
+    };
+    Some(Arc::new(StickyCookie {
+        name,
+        ttl: written.ttl.as_secs(),
+    }))
 }

@@ -15,21 +15,20 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::Moment;
+use bellwether_consistency::copies::IncompleteCause;
+use bellwether_consistency::group::bytes::{from_base64url, to_base64url};
 use bellwether_core::balance::SavedLoad;
 use bellwether_core::breaker::{self, Breaker, BreakerCause, BreakerState};
 use bellwether_core::budget::{self, Budget};
-use bellwether_core::copies::IncompleteCause;
-use bellwether_core::group::bytes::{from_base64url, to_base64url};
 use bellwether_core::health::HealthVerdict;
-use bellwether_core::{ejection, idle, window};
+use bellwether_core::{Moment, ejection, idle, window};
 use serde::{Deserialize, Serialize};
 
 use super::registry::{KeptRecord, StateStore};
 use bellwether_cluster::group::record::GroupRecord as LeaderRecord;
 use bellwether_cluster::{EndpointState, endpoint};
-use bellwether_discovery::{DiscoveredEndpoint, MAX_MEMBERS};
 use bellwether_net::SocketAddress;
+use bellwether_remote::discovery::{DiscoveredEndpoint, MAX_MEMBERS};
 
 /// Content of a [`StateStore`].
 #[derive(Debug, Default, Serialize, Deserialize)]

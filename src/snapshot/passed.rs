@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use super::Listener;
-use super::edge::AccessRule;
+use super::allow::AccessRule;
 use bellwether_route::ConnectionFacts;
 
 /// Effect of a route on passed connections that meet its conditions on port, peer and address.

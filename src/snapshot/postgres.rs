@@ -1,13 +1,22 @@
-//! Settings of a listener for PostgreSQL, beside those that it shares with [TCP listeners](super::Tcp).
+//! Settings of a listener for PostgreSQL, beside those that it shares with [TCP listeners](crate::Tcp).
 
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::edge::AllowedNetworks;
-use super::{Listener, Tcp};
+use crate::allow::AllowedNetworks;
+use crate::compile::CompileContext;
+use crate::route::policy;
+use crate::{LeaderTerms, Listener, OnLeaderChange, Tcp, TcpTarget, allow, guard};
 use bellwether_cluster::active_breaker::BreakerSpec;
+use bellwether_config::Sp;
+use bellwether_config::edge::AllowList;
+use bellwether_config::policy::OnLost;
+use bellwether_config::postgres::{ListenerPostgres, PostgresPool};
+use bellwether_config::units::AddressItem;
+use bellwether_consistency::group::consistency::{OnStale, ReadFrom};
+use bellwether_consistency::group::{Operation, ReadPolicy};
 use bellwether_remote::Password;
 
 /// Rules for its sessions.
@@ -119,4 +128,101 @@ impl Listener {
     pub fn postgres(&self) -> Option<&Postgres> {
         self.postgres.as_deref()
     }
+}
+
+/// Each session is a connection that writes. The policy chooses among the replicas for its reads.
+pub(crate) fn connections(
+    name: &str,
+    written: &ListenerPostgres,
+    cx: &mut CompileContext<'_>,
+) -> Option<Tcp> {
+    let metrics = cx.registry.recorder().tcp(name);
+    metrics.show_postgres();
+    if written.pool.value.is_some() {
+        metrics.show_postgres_pool();
+    }
+    let consistency = &written.consistency;
+    Some(Tcp {
+        target: TcpTarget::Cluster(cx.cluster(&written.cluster)?),
+        idle_timeout: written.idle_timeout.value,
+        terms: LeaderTerms {
+            operation: Operation::Write,
+            policy: ReadPolicy {
+                level: policy::level(
+                    consistency.policy.value,
+                    consistency.max_staleness.as_deref().copied(),
+                ),
+                wait: consistency.wait_for_replica.value.unwrap_or_default(),
+                read_from: ReadFrom::Replica,
+                on_stale: OnStale::Reject,
+                ..ReadPolicy::default()
+            },
+            on_leader_change: OnLeaderChange::Close,
+        },
+        allow: networks(&written.allow, cx),
+        metrics,
+    })
+}
+
+pub(crate) fn sessions(written: &ListenerPostgres, cx: &mut CompileContext<'_>) -> Postgres {
+    let mut settings = Postgres::default();
+    let users = written.users.iter().flat_map(|users| users.iter());
+    settings.users = users
+        .map(|(role, password)| (role.value.clone(), password.reveal().into()))
+        .collect();
+    settings.is_strict = written.consistency.on_lost.value == OnLost::Reject;
+    settings.breaker = guard::of_postgres(written, cx);
+    let roles = written.allow_roles.iter().flat_map(|roles| roles.iter());
+    settings.roles = roles
+        .map(|(role, allowed)| (role.value.clone(), networks(allowed, cx)))
+        .collect();
+    settings.trust = (written.trust.as_ref()).map(|trusted| allow::networks(Some(trusted), cx));
+    settings.pool = written.pool.value.as_ref().map(|written| {
+        let mut pool = PoolSettings::default();
+        (pool.size, pool.wait) = (written.size.value as usize, written.wait.value);
+        pool
+    });
+    settings.pool_controls = (written.pool.value.as_ref().map(pool_controls)).unwrap_or_default();
+    settings.pinning_extensions = names(&written.pinning_extensions).collect();
+    settings
+}
+
+fn pool_controls(written: &PostgresPool) -> PoolControls {
+    let count = |written: &Option<Sp<u32>>| written.as_ref().map(|count| count.value as usize);
+    let [databases, roles] = [&written.databases, &written.roles].map(|map| {
+        (map.iter().flat_map(|map| map.iter()))
+            .map(|(name, sizes)| {
+                let (size, min_size) = (count(&sizes.size), count(&sizes.min_size));
+                (name.value.clone(), PoolSizes { size, min_size })
+            })
+            .collect()
+    });
+    PoolControls {
+        min_size: written.min_size.value as usize,
+        idle_timeout: written.idle_timeout.value,
+        lifetime: written.lifetime.value,
+        databases,
+        roles,
+        console: names(&written.console).collect(),
+    }
+}
+
+fn names(written: &[Sp<String>]) -> impl Iterator<Item = String> {
+    written.iter().map(|name| name.value.clone())
+}
+
+fn networks(allowed: &AllowList<AddressItem>, cx: &mut CompileContext<'_>) -> AllowedNetworks {
+    allow::networks(Some(&allowed.0).filter(|networks| !networks.is_empty()), cx)
+}
+
+pub(crate) fn captured(cx: &mut CompileContext<'_>) -> Option<CapturedPostgres> {
+    let all = cx.document.config.captured_postgres();
+    all.map(|(name, written)| {
+        Some((
+            name.as_str().into(),
+            connections(name, written, cx)?.into(),
+            sessions(written, cx),
+        ))
+    })
+    .collect()
 }

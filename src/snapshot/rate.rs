@@ -12,7 +12,8 @@ use bellwether_core::rate::{Rate, Remaining, RetryAfter};
 use bellwether_core::{Mode, Moment};
 use http::{HeaderName, HeaderValue, StatusCode};
 
-use super::edge::{AccessRule, EdgeRules};
+use super::allow::AccessRule;
+use super::edge::EdgeRules;
 use super::shared_rate::SharedLimits;
 use bellwether_headers::Headers;
 use bellwether_route::{HashKey, KeySource, bucket_hash};

@@ -3,10 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::group::{Operation, ReadPolicy};
-
-use super::ClusterId;
-pub use super::OnLeaderChange;
+pub use crate::OnLeaderChange;
+use crate::allow::AllowedNetworks;
+use crate::compile::CompileContext;
+use crate::route::{self, policy};
+use crate::sni::{SniEntry, SniTable};
+use crate::{ClusterId, allow};
+use bellwether_config::{Sp, listener as written};
+use bellwether_consistency::group::{Operation, ReadPolicy};
 use bellwether_route::WeightedSplit;
 use bellwether_telemetry::TcpMetrics;
 
@@ -20,7 +24,7 @@ pub struct Tcp {
     /// Rules for clusters with a leader.
     pub terms: LeaderTerms,
     /// Addresses that may connect.
-    pub allow: super::edge::AllowedNetworks,
+    pub allow: crate::allow::AllowedNetworks,
     /// Metrics of the TCP listener, in addition to those that every listener has.
     pub metrics: Arc<TcpMetrics>,
 }
@@ -64,4 +68,91 @@ pub struct LeaderTerms {
     pub policy: ReadPolicy,
     /// Treatment of connections to a leader that has been replaced.
     pub on_leader_change: OnLeaderChange,
+}
+
+/// Compiles a `tcp`. Its metrics have `name` as their listener.
+pub(crate) fn settings(
+    name: &str,
+    written: &written::ListenerTcp,
+    cx: &mut CompileContext<'_>,
+) -> Option<Tcp> {
+    Some(Tcp {
+        target: target(written, cx)?,
+        idle_timeout: written.idle_timeout.value,
+        terms: LeaderTerms {
+            operation: written.operation.value,
+            policy: policy::consistency(&written.consistency),
+            on_leader_change: written.on_leader_change.value,
+        },
+        allow: allow::networks(Some(&written.allow.0).filter(|networks| !networks.is_empty()), cx),
+        metrics: cx.registry.recorder().tcp(name),
+    })
+}
+
+fn target(written: &written::ListenerTcp, cx: &mut CompileContext<'_>) -> Option<TcpTarget> {
+    if let Some(name) = &written.cluster {
+        return cx.cluster(name).map(TcpTarget::Cluster);
+    }
+    // The check of the configuration reports a `tcp` without a target or without a weight.
+    let weighted = written.weighted_clusters.as_ref()?;
+    let split = WeightedSplit::new(weighted.iter().map(|(name, weight)| (&name.value, weight.value))).ok()?;
+    let clusters: Option<_> = weighted.iter().map(|(name, _)| cx.cluster(name)).collect();
+    Some(TcpTarget::Split(split, clusters?))
+}
+
+/// Settings for the connections that no entry of `sni` takes, on a listener that serves none itself. They are reset, counted and
+/// logged like others that find no cluster.
+pub(crate) fn unrouted(listener: &str, cx: &CompileContext<'_>) -> Tcp {
+    Tcp {
+        target: TcpTarget::Unrouted,
+        idle_timeout: None,
+        terms: LeaderTerms {
+            operation: Operation::Write,
+            policy: Default::default(),
+            on_leader_change: OnLeaderChange::Close,
+        },
+        allow: AllowedNetworks::Any,
+        metrics: cx.registry.recorder().tcp(listener),
+    }
+}
+
+pub(crate) fn by_name(
+    listener: &str,
+    written: &[Sp<written::SniEntry>],
+    cx: &mut CompileContext<'_>,
+) -> Option<SniTable> {
+    // All are compiled first, so that all problems are reported.
+    let entries: Vec<_> = written
+        .iter()
+        .map(|written| entry(listener, written, cx))
+        .collect();
+    entries.into_iter().collect::<Option<_>>().map(SniTable::new)
+}
+
+fn entry(listener: &str, written: &written::SniEntry, cx: &mut CompileContext<'_>) -> Option<SniEntry> {
+    let names: Option<Box<[_]>> = match &written.names {
+        Some(names) => Some(
+            names
+                .iter()
+                .map(|name| route::host_pattern(name, cx))
+                .collect::<Option<_>>()?,
+        ),
+        None => None,
+    };
+    let label = match &names {
+        Some(names) => names.first().map(ToString::to_string).unwrap_or_default(),
+        None => "*".to_owned(),
+    };
+    let tcp = match &written.tcp {
+        Some(tcp) => Some(Arc::new(settings(&format!("{listener}/{label}"), tcp, cx)?)),
+        None => None,
+    };
+    let alpn = written.alpn.iter().flat_map(|protocols| protocols.iter());
+    Some(SniEntry {
+        names,
+        label: label.into(),
+        tcp,
+        terminate: (written.terminate.value)
+            .then(|| alpn.map(|protocol| protocol.as_bytes().to_vec()).collect()),
+    })
 }

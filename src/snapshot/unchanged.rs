@@ -8,8 +8,8 @@
 
 use std::sync::Arc;
 
-use super::edge::{AccessRule, EdgeRules};
-use super::{Action, Breakers, ClusterId, Guards, RateLimit, Route, SharedLimits, Target};
+use super::allow::AccessRule;
+use super::{Action, Breakers, ClusterId, Guards, RateLimit, SharedLimits, Target};
 use bellwether_cluster::Endpoint;
 use bellwether_cluster::active_breaker::ActiveBreaker;
 
@@ -32,17 +32,6 @@ macro_rules! compare {
 }
 pub(crate) use compare;
 
-compare!(Route {
-    equal: name, path, rewrite, mirror, request_headers, response_headers, timeout, timeout_grpc, idle_timeout,
-        idle_timeout_stream, max_duration, operation, consistency, ack, retry, hedge, failure_when, fallback, fault,
-        priority, max_in_flight, is_logged;
-    unchanged: action, edge, session, breakers, rate_limits, shared_limits, state, metrics;
-});
-compare!(EdgeRules {
-    equal: max_body, cors, compression, grpc_web, error_page, is_sticky, is_to_login_service, files,
-        request_buffer, response_buffer, fields, has_https_redirects, cache;
-    unchanged: allow;
-});
 compare!(RateLimit {
     equal: name, rate, told, keys, mode, status, max_keys, seed;
     unchanged: buckets, metrics;

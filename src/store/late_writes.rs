@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::copies::{CopyChange, CopyLog, IncompleteCause, StoredWrite};
+use bellwether_consistency::copies::{CopyChange, CopyLog, IncompleteCause, StoredWrite};
 use parking_lot::Mutex;
 use rusqlite::{Connection, ErrorCode, TransactionBehavior};
 

@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use bellwether_core::transaction::{DoRules, StepRules, TransactionRules, UndoKind, Verb};
+use bellwether_consistency::transaction::{DoRules, StepRules, TransactionRules, UndoKind, Verb};
 use serde::{Deserialize, Serialize};
 
 /// Steps of a transaction and their requests.

@@ -7,11 +7,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::Moment;
-use bellwether_core::transaction::{
+use bellwether_consistency::transaction::{
     AbortCause, Coordinator, Intervention, StepProgress, StepState, TransactionProgress, TransactionState,
     Verb,
 };
+use bellwether_core::Moment;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::plan::TransactionPlan;

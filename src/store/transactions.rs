@@ -6,7 +6,7 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use bellwether_core::transaction::{Coordinator, TransactionState};
+use bellwether_consistency::transaction::{Coordinator, TransactionState};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;

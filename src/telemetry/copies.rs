@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bellwether_core::copies::{CopyStatus, DeliveryResult};
+use bellwether_consistency::copies::{CopyStatus, DeliveryResult};
 
 /// Values of the label `result`.
 pub(crate) const COPY_RESULTS: [&str; 4] = ["applied", "refused", "failed", "dropped"];

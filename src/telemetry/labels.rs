@@ -5,17 +5,16 @@
 //! advance (`zeros`): `rate()` then sees the first event instead of a series that appears at 1. Invariant: words are a public
 //! contract (dashboards and alerts); the order only matters to this process.
 
+use bellwether_consistency::group;
+use bellwether_consistency::group::hold::HoldRefusal;
+use bellwether_consistency::group::state::LeaderChangeCause;
 use bellwether_core::arbiter::{self, Opinion, OpinionSource};
 use bellwether_core::breaker::BreakerState;
-use bellwether_core::group;
-use bellwether_core::group::hold::HoldRefusal;
-use bellwether_core::group::state::LeaderChangeCause;
-use bellwether_core::health;
 use bellwether_core::heartbeat::Received;
 use bellwether_core::outlier::{OutlierEvidence, Withheld};
 use bellwether_core::retry::{RetryTrigger, RetryVeto};
 use bellwether_core::shed::{OverloadLevel, Priority};
-use bellwether_core::{AttemptOutcome, Reason};
+use bellwether_core::{AttemptOutcome, Reason, health};
 
 /// A closed list of words for one label.
 pub trait Label: Copy + 'static {

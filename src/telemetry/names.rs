@@ -9,12 +9,12 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
+use bellwether_consistency::transaction::{TransactionState, Verb};
 use bellwether_core::Reason;
 use bellwether_core::breaker::CHANGES;
 use bellwether_core::retry::{RetryTrigger, RetryVeto};
 use bellwether_core::shed::{OverloadLevel, Priority};
 use bellwether_core::status::Loss;
-use bellwether_core::transaction::{TransactionState, Verb};
 use parking_lot::Mutex;
 
 use super::cells::{

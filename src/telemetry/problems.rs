@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_core::status::OpenProblem;
+use bellwether_core::status::Finding;
 
 use super::handles::ProcessMetrics;
 
@@ -14,9 +14,9 @@ pub(crate) type ProblemCounts = BTreeMap<(&'static str, &'static str, String), u
 
 impl ProcessMetrics {
     /// Replaces the exported problems. The worst must come first, because the last of too many get the subject `other`.
-    pub fn set_problems(&self, open: &[&OpenProblem]) {
+    pub fn set_problems(&self, open: &[&Finding]) {
         let mut counts = ProblemCounts::new();
-        for OpenProblem { finding, .. } in open {
+        for finding in open {
             let subject = if counts.len() < MOST_NAMED {
                 finding.subject()
             } else {

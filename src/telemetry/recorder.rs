@@ -622,7 +622,7 @@ mod tests {
         process.transactions.show_store("file");
         process
             .transactions
-            .show_step("api", "pay", bellwether_core::transaction::Verb::Do);
+            .show_step("api", "pay", bellwether_consistency::transaction::Verb::Do);
         let config = ConfigInForce {
             hash: "ab".to_owned(),
             generation: 1,

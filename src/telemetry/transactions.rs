@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bellwether_core::transaction::{StepResult, TransactionState, Verb};
+use bellwether_consistency::transaction::{StepResult, TransactionState, Verb};
 use parking_lot::Mutex;
 
 use super::cells::{Bounds, CellAccess, HistogramCells, nanos};

@@ -184,7 +184,7 @@ fn compile(text: &str, warnings: Option<&mut BTreeSet<String>>) -> Result<(), St
         .read_bytes("rule", text.as_bytes())
         .map_err(|found| first_error(&found))?;
     let mut found = document.diagnostics.clone();
-    bellwether_compile::dry_run(&document, &mut found).ok_or_else(|| first_error(&found))?;
+    bellwether_snapshot::compile::dry_run(&document, &mut found).ok_or_else(|| first_error(&found))?;
     if let Some(warnings) = warnings {
         bellwether_config::check::surprises(&document, &mut found);
         let is_about_keys = |problem: &&Diagnostic| {

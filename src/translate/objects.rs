@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use bellwether_config::units::Cidr;
-use bellwether_discovery::kubernetes::{EndpointSlice, Pod, PodSidecar};
 use bellwether_net::tls::Sidecar;
+use bellwether_remote::discovery::kubernetes::{EndpointSlice, Pod, PodSidecar};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};

@@ -6,16 +6,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use bellwether_admin::{self, AdminContext, AdminState, ConfigText, ExplainedRequest, Security};
-use bellwether_compile as compile;
+use bellwether_admin::{self as admin, AdminContext, AdminState, ConfigText, ExplainedRequest, Security};
 use bellwether_config::advice::advise;
 use bellwether_config::render::{self, Look};
 use bellwether_config::table::{FieldType, TableRow};
 use bellwether_config::units::{ConfigAddress, Scalar as _};
 use bellwether_config::{ConfigReader, Diagnostics, Document, show};
 use bellwether_core::Prng;
-use bellwether_snapshot::Snapshot;
 use bellwether_snapshot::cell::Cell;
+use bellwether_snapshot::{Snapshot, compile};
 use bellwether_telemetry::diagnostics::{LogFormat, LogLevel, subscriber};
 use bellwether_telemetry::{BuildInfo, Recorder, RecorderSettings, Vitals};
 use futures_util::StreamExt as _;

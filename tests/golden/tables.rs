@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use bellwether_compile::{self as compile, Compiled};
 use bellwether_config::jobs::JOBS;
 use bellwether_config::render::{self, Look};
 use bellwether_config::table::{FieldType, Table, TableRow};
-use bellwether_config::{Config, ConfigReader, examples, suggest, supported, tables, yaml};
+use bellwether_config::{Config, ConfigReader, examples, suggest, tables, yaml};
+use bellwether_snapshot::compile::{self as compile, Compiled};
 use serde_json::{Value, json};
 
 /// A folder with the files that examples name.
@@ -160,7 +160,7 @@ impl Bench {
         samples(row.key, &row.ty).iter().any(|sample| {
             match self.with(&site.config, &site.pointer, row.key, sample) {
                 Ok(changed) => changed != site.config && self.differ(&site.config, &changed),
-                Err(text) => text.contains(supported::CODE) || text.contains("E0510"),
+                Err(text) => text.contains("E0610") || text.contains("E0510"),
             }
         })
     }
@@ -250,7 +250,7 @@ fn the_example_of_every_block_compiles() {
         open.retain(|name| {
             !refused
                 .iter()
-                .any(|(own, text)| own == name && text.contains(supported::CODE))
+                .any(|(own, text)| own == name && text.contains("E0610"))
         });
         messages.extend(refused);
     }

@@ -30,7 +30,8 @@ struct Lab {
 impl Lab {
     fn at_rest() -> Self {
         let document = bellwether_config::read_bytes("bellwether.yaml", CONFIG.as_bytes()).unwrap();
-        let compiled = bellwether_compile::dry_run(&document, &mut document.diagnostics.clone()).unwrap();
+        let compiled =
+            bellwether_snapshot::compile::dry_run(&document, &mut document.diagnostics.clone()).unwrap();
         let mut lab = Self {
             cell: Cell::new(Arc::new(compiled.snapshot)),
             planner: Planner::default(),

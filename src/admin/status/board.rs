@@ -4,12 +4,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use crate::findings::{MemberWatch, Notice, ProblemJournal, headline};
 use bellwether_core::Moment;
 use bellwether_core::status::words::{counted, with_countdown};
-use bellwether_core::status::{
-    AccessFileProblem, Dropped, FailureCounts, Finding, Impact, MemberWatch, Notice, ProblemJournal, Tally,
-    headline,
-};
+use bellwether_core::status::{AccessFileProblem, Dropped, FailureCounts, Finding, Impact, Tally};
 use parking_lot::Mutex;
 use tokio::sync::watch;
 

@@ -3,10 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use crate::findings::{Activity, CalledFacts, Hang, RouteFacts, SilenceWatch, judge_called};
 use bellwether_core::Moment;
-use bellwether_core::status::{
-    Activity, CalledFacts, EgressNote, Finding, Hang, PRESENT, RouteFacts, SilenceWatch, judge_called,
-};
+use bellwether_core::status::{EgressNote, Finding, PRESENT};
 use bellwether_telemetry::ProcessMetrics;
 use bellwether_telemetry::calls::{CallMetrics, WaitTotals};
 

@@ -3,16 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use crate::findings::{ClusterFacts, EndpointFacts, Hang, LeaderFacts, TroubleKind};
+use bellwether_consistency::group::{
+    GroupPhase, LeaderRouting, MemberStatus, Need, Operation, ReadPolicy, RouteTo, RoutingInput,
+};
 use bellwether_core::Moment;
 use bellwether_core::arbiter::{Ground, Opinion, OpinionSource};
 use bellwether_core::breaker::BreakerState;
-use bellwether_core::group::{
-    GroupPhase, LeaderRouting, MemberStatus, Need, Operation, ReadPolicy, RouteTo, RoutingInput,
-};
-use bellwether_core::status::{
-    ClusterFacts, EndpointFacts, Finding, Hang, LeaderFacts, PRESENT, TroubleKind, endpoints_disagree,
-    suspect_lost_data,
-};
+use bellwether_core::status::{Finding, PRESENT, endpoints_disagree, suspect_lost_data};
 
 use super::board::{BoardState, EndpointTrouble};
 use crate::agenda::Agenda;

@@ -1,6 +1,7 @@
 //! Failure drills in the status.
 
-use bellwether_core::status::{Finding, drill_finding, mark_drilled};
+use crate::findings::{drill_finding, mark_drilled};
+use bellwether_core::status::Finding;
 use serde_json::{Map, Value, json};
 
 use super::board::{BoardState, StatusBoard};

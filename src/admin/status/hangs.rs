@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::findings::{Activity, Hang, SilenceWatch};
 use bellwether_cluster::{Cluster, Endpoint};
 use bellwether_core::Moment;
-use bellwether_core::status::{Activity, Hang, SilenceWatch};
 use bellwether_snapshot::Route;
 use bellwether_telemetry::{RecentCounts, UpstreamFailure};
 

@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_core::group::{Member, Observation, Operation, ReadPolicy, Set};
-use bellwether_core::status::{Finding, GroupReview, Impact, writing_reads};
+use crate::findings::{GroupReview, writing_reads};
+use bellwether_consistency::group::{Member, Observation, Operation, ReadPolicy, Set};
+use bellwether_core::status::{Finding, Impact};
 
 use super::board::BoardState;
 use super::clusters::is_drained;

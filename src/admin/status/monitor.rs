@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::status::{Impact, JournalLine, StatusFacts, judge, judge_by_clients};
+use crate::findings::{JournalLine, StatusFacts, judge};
+use bellwether_core::status::{Impact, judge_by_clients};
 use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
@@ -86,7 +87,9 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     judge_by_clients(&mut findings);
     drills::add_to(&mut findings, context);
     let lines = state.journal.observe(findings, &facts.routes, now);
-    context.recorder.process().set_problems(&state.journal.open());
+    context.recorder.process().set_problems(&Vec::from_iter(
+        state.journal.open().into_iter().map(|problem| &problem.finding),
+    ));
     record_traffic(state, traffic, elapsed, context.recorder.buckets());
     record_episodes(state, elapsed);
     context.kept.status.planner.lock().finish_round(&agenda, now);

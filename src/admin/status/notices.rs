@@ -2,11 +2,9 @@
 
 use std::time::Duration;
 
+use crate::findings::{DueCertificate, Notice, RejectedConnections, hidden_caller};
 use bellwether_core::Moment;
-use bellwether_core::status::{
-    AccessFileProblem, Dropped, DueCertificate, Finding, Notice, RejectedConnections, hidden_caller,
-    moved_to_http1,
-};
+use bellwether_core::status::{AccessFileProblem, Dropped, Finding, moved_to_http1};
 
 use super::board::BoardState;
 use super::clusters::STARTING;

@@ -1,7 +1,8 @@
 //! Gathers the problems of services that have more requests than they can answer.
 
+use crate::findings::{add_abandoned, add_growing_queue, add_overload, name_holders};
 use bellwether_core::Moment;
-use bellwether_core::status::{Finding, add_abandoned, add_growing_queue, add_overload, name_holders};
+use bellwether_core::status::Finding;
 
 use crate::agenda::Agenda;
 

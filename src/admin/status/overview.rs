@@ -7,9 +7,10 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::findings::{OpenProblem, headline_beside};
 use bellwether_core::Moment;
 use bellwether_core::breaker::BreakerState;
-use bellwether_core::status::{Impact, OpenProblem, headline_beside};
+use bellwether_core::status::Impact;
 use serde_json::{Map, Value, json};
 
 use super::board::BoardState;

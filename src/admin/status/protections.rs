@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use crate::findings::{Notice, Protection};
 use bellwether_core::arbiter::OpinionSource;
 use bellwether_core::breaker::BreakerState;
 use bellwether_core::shed::OverloadLevel;
 use bellwether_core::slow_start::SlowStart;
-use bellwether_core::status::{Notice, Protection};
 use bellwether_core::{Moment, Reason};
 
 use crate::context::AdminContext;

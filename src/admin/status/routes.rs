@@ -3,8 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use crate::findings::{BreakerFacts, Notice, RejectedRequests, RouteFacts, StatusFacts};
 use bellwether_core::breaker::BreakerState;
-use bellwether_core::status::{BreakerFacts, Finding, Notice, RejectedRequests, RouteFacts, StatusFacts};
+use bellwether_core::status::Finding;
 use bellwether_core::{Moment, Reason};
 
 use super::board::{BoardState, StatusBoard};

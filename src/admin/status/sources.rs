@@ -1,8 +1,9 @@
 //! Problems of the members and registries that are asked for the leader.
 
+use crate::findings::{mark_members, mark_stalled};
+use bellwether_consistency::group::ConsistencyLevel;
 use bellwether_core::Moment;
-use bellwether_core::group::ConsistencyLevel;
-use bellwether_core::status::{Finding, mark_members, mark_stalled};
+use bellwether_core::status::Finding;
 
 use crate::agenda::Agenda;
 

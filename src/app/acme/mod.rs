@@ -21,10 +21,10 @@ use instant_acme::ChallengeType;
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::Instant;
 
-use super::control_cx::ControlContext;
 use bellwether_admin::AdminContext;
 use bellwether_net::Address;
 use bellwether_net::tls::{AcmeCertificates, AcmeTrouble};
+use bellwether_snapshot::control::ControlContext;
 use bellwether_snapshot::{Action, Listener, Snapshot};
 use bellwether_telemetry::{EventDetails, EventKind};
 use renew::{NameRenewal, RenewalState};

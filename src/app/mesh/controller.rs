@@ -13,11 +13,11 @@ use super::leaders::{GroupReports, SharedGroup, called_port, known_orders};
 use super::traffic::TrafficMeter;
 use bellwether_admin::{AdminContext, OperatorCommand, ReloadOutcome};
 use bellwether_cluster::group::Leadership;
-use bellwether_compile::{DiscoveryTask, Plan};
-use bellwether_discovery::DiscoverySource;
-use bellwether_discovery::kubernetes::{Pod, refresh};
-use bellwether_link::protocol::{Calls, Own};
-use bellwether_link::{CallWindow, Parts, PodFiles, SidecarLink};
+use bellwether_remote::discovery::DiscoverySource;
+use bellwether_remote::discovery::kubernetes::{Pod, refresh};
+use bellwether_remote::link::protocol::{Calls, Own};
+use bellwether_remote::link::{CallWindow, Parts, PodFiles, SidecarLink};
+use bellwether_snapshot::compile::{DiscoveryTask, Plan};
 use bellwether_snapshot::mesh::{MeshState, OwnPod};
 use bellwether_telemetry::CallerCount;
 
@@ -240,5 +240,5 @@ async fn reload(admin: &AdminContext) -> Result<(), String> {
         return Ok(());
     }
     tracing::error!("files of the controller are refused\n{}", report.text);
-    Err(bellwether_link::protocol::first_error(&report.text))
+    Err(bellwether_remote::link::protocol::first_error(&report.text))
 }

@@ -8,7 +8,7 @@ mod traffic;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::status::{MeshNotice, Notice};
+use bellwether_admin::findings::{MeshNotice, Notice};
 use tokio::task::JoinSet;
 
 pub(super) use self::controller::Controller;
@@ -16,12 +16,12 @@ pub(super) use self::traffic::TrafficMeter;
 use super::supervisor::Supervisor;
 use super::worker::WorkerOrder;
 use bellwether_admin::Readiness;
-use bellwether_compile::{self as compile, Plan};
 use bellwether_config::render;
-use bellwether_discovery::DiscoveryEvent;
-use bellwether_discovery::kubernetes::{self, NamespaceWatch, ServiceDirectory};
 use bellwether_net::tls::Sidecar;
+use bellwether_remote::discovery::DiscoveryEvent;
+use bellwether_remote::discovery::kubernetes::{self, NamespaceWatch, ServiceDirectory};
 use bellwether_remote::kubernetes::KubernetesApi;
+use bellwether_snapshot::compile::Plan;
 use bellwether_snapshot::mesh::{FollowState, Mesh, MeshState, PlainText};
 use bellwether_snapshot::{Snapshot, StateStore};
 
@@ -38,7 +38,7 @@ pub(super) fn add_services(
     running: &Snapshot,
     registry: &StateStore,
 ) -> bool {
-    let added = compile::follow_services(snapshot, plan, running, registry);
+    let added = bellwether_snapshot::mesh::follow_services(snapshot, plan, running, registry);
     added
         .inspect_err(|problems| {
             let text = render::text(problems, render::Look::default());

@@ -9,7 +9,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::time::{sleep, timeout};
 
 use bellwether_admin::Readiness;
-use bellwether_discovery::kubernetes::Pod;
+use bellwether_remote::discovery::kubernetes::Pod;
 use bellwether_remote::kubernetes::KubernetesApi;
 use bellwether_snapshot::mesh::{KubeletProbes, Mesh, MeshState};
 

@@ -9,9 +9,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::group::observation::{Observation, ObservationSource, Role};
+use bellwether_consistency::group::{Epoch, Lineage};
 use bellwether_core::Moment;
-use bellwether_core::group::observation::{Observation, ObservationSource, Role};
-use bellwether_core::group::{Epoch, Lineage};
 
 use super::Leadership;
 use super::question::HIGHEST_EPOCH;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bellwether_consistency::group::election::{LeasePromise, RoleQueries};
 use bellwether_core::Moment;
-use bellwether_core::group::election::{LeasePromise, RoleQueries};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, oneshot};
 

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use bellwether_core::group::Member;
+use bellwether_consistency::group::Member;
 
 use super::database::Location;
 use super::shared::member;

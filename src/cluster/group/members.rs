@@ -6,11 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::group::consistency::ReadFrom;
+use bellwether_consistency::group::writing_reads::WritingReads;
+use bellwether_consistency::group::{GroupPhase, Member, MemberStatus, ReadPolicy, Role, Set};
 use bellwether_core::Moment;
 use bellwether_core::arbiter::OpinionSource;
-use bellwether_core::group::consistency::ReadFrom;
-use bellwether_core::group::writing_reads::WritingReads;
-use bellwether_core::group::{GroupPhase, Member, MemberStatus, ReadPolicy, Role, Set};
 use bellwether_message::operation::Rules;
 use http::Method;
 

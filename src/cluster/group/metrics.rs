@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use bellwether_consistency::group::observation::Role;
+use bellwether_consistency::group::view::Staleness;
 use bellwether_core::Moment;
-use bellwether_core::group::observation::Role;
-use bellwether_core::group::view::Staleness;
 
 use super::Leadership;
 use crate::Cluster;

@@ -1,6 +1,6 @@
 //! Groups: clusters whose endpoints replicate one state, and what is known about their leader.
 //!
-//! [`bellwether_core::group`] defines the state and its rules. Here the state is kept across snapshots, in one place
+//! [`bellwether_consistency::group`] defines the state and its rules. Here the state is kept across snapshots, in one place
 //! that the control runtime changes and all workers read: a change locks the state, makes a new view and publishes it;
 //! a request takes whichever view is there and asks it at dispatch whether it still holds.
 //!
@@ -33,13 +33,13 @@ mod user;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::group::consistency::{ReadFrom, ReadPolicy, Strong};
+use bellwether_consistency::group::hold::HoldLimits;
+use bellwether_consistency::group::position::PositionType;
+use bellwether_consistency::group::succession::DatabaseFacts;
+use bellwether_consistency::group::{GroupEvent, GroupSettings, Observation, ObservationSource};
 use bellwether_core::Moment;
 use bellwether_core::budget::{self, Spent};
-use bellwether_core::group::consistency::{ReadFrom, ReadPolicy, Strong};
-use bellwether_core::group::hold::HoldLimits;
-use bellwether_core::group::position::PositionType;
-use bellwether_core::group::succession::DatabaseFacts;
-use bellwether_core::group::{GroupEvent, GroupSettings, Observation, ObservationSource};
 use http::HeaderName;
 
 pub use self::shared::{FALLBACK_WINDOW, FastPolling, Group, GroupSnapshot, MemberCondition, Replicated};
@@ -193,12 +193,12 @@ impl Leadership {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_core::group::Effect;
-    use bellwether_core::group::observation::{Member, Observation};
+    use bellwether_consistency::group::Effect;
+    use bellwether_consistency::group::observation::{Member, Observation};
     use std::time::Duration;
 
-    use bellwether_core::group::observation::{ObservationSource, Role};
-    use bellwether_core::group::{Epoch, EpochKind, GroupPhase};
+    use bellwether_consistency::group::observation::{ObservationSource, Role};
+    use bellwether_consistency::group::{Epoch, EpochKind, GroupPhase};
 
     use super::*;
 
@@ -211,7 +211,7 @@ mod tests {
         let mut said = Observation::new(member, generation, ObservationSource::HttpProbe, now);
         said.role = Role::Leader;
         said.epoch = Some(Epoch::new(EpochKind::RaftTerm, term));
-        said.authority = bellwether_core::group::Authority::QuorumClaim;
+        said.authority = bellwether_consistency::group::Authority::QuorumClaim;
         said
     }
 

@@ -13,10 +13,10 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::group::observation::{Authority, Member, Observation, ObservationSource, Role};
+use bellwether_consistency::group::position::PositionType;
+use bellwether_consistency::group::{Epoch, EpochKind, Lineage, Position};
 use bellwether_core::Moment;
-use bellwether_core::group::observation::{Authority, Member, Observation, ObservationSource, Role};
-use bellwether_core::group::position::PositionType;
-use bellwether_core::group::{Epoch, EpochKind, Lineage, Position};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, Method, StatusCode, Uri, header};
 use serde_json::Value;

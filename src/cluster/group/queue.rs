@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use bellwether_core::group::hold::{Hold, HoldDecision, HoldLimits, HoldRefusal};
+use bellwether_consistency::group::hold::{Hold, HoldDecision, HoldLimits, HoldRefusal};
 use bellwether_core::{Mode, Moment, Phase};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;

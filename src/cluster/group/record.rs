@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use bellwether_core::group::bytes::{from_base64url, to_base64url};
-use bellwether_core::group::state::Durable;
-use bellwether_core::group::{Epoch, Fork, Forks, Lineage, Position};
+use bellwether_consistency::group::bytes::{from_base64url, to_base64url};
+use bellwether_consistency::group::state::Durable;
+use bellwether_consistency::group::{Epoch, Fork, Forks, Lineage, Position};
 use serde::{Deserialize, Serialize};
 
 /// Saved state of one group.

@@ -10,7 +10,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::ops::RangeInclusive;
 
-use bellwether_core::group::Epoch;
+use bellwether_consistency::group::Epoch;
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use serde_json::{Map, Value};
 

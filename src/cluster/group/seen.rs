@@ -8,13 +8,13 @@
 
 use std::time::Duration;
 
-use bellwether_core::Moment;
-use bellwether_core::group::consistency::StalenessBound;
-use bellwether_core::group::epoch::EpochKind;
-use bellwether_core::group::token::{GroupId, Past, TokenEntry};
-use bellwether_core::group::{
+use bellwether_consistency::group::consistency::StalenessBound;
+use bellwether_consistency::group::epoch::EpochKind;
+use bellwether_consistency::group::token::{GroupId, Past, TokenEntry};
+use bellwether_consistency::group::{
     ConsistencyLevel, Epoch, GroupEvent, Leader, Lineage, Need, Operation, Position,
 };
+use bellwether_core::Moment;
 
 use super::Leadership;
 use super::placement::Barrier;

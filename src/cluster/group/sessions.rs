@@ -10,9 +10,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use bellwether_consistency::group::Forks;
+use bellwether_consistency::group::token::TokenEntry;
 use bellwether_core::Moment;
-use bellwether_core::group::Forks;
-use bellwether_core::group::token::TokenEntry;
 use http::HeaderName;
 use parking_lot::Mutex;
 
@@ -150,8 +150,8 @@ impl Generations {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_core::group::token::GroupId;
-    use bellwether_core::group::{Lineage, Position};
+    use bellwether_consistency::group::token::GroupId;
+    use bellwether_consistency::group::{Lineage, Position};
 
     use super::*;
 

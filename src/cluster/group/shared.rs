@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use arc_swap::{ArcSwap, Guard};
-use bellwether_core::Moment;
-use bellwether_core::budget::Budget;
-use bellwether_core::group::observation::{Member, Observation};
-use bellwether_core::group::state::Durable;
-use bellwether_core::group::state::tenure::RegistryCount;
-use bellwether_core::group::succession::DatabaseFacts;
-use bellwether_core::group::writing_reads::WritingReads;
-use bellwether_core::group::{
+use bellwether_consistency::group::observation::{Member, Observation};
+use bellwether_consistency::group::state::Durable;
+use bellwether_consistency::group::state::tenure::RegistryCount;
+use bellwether_consistency::group::succession::DatabaseFacts;
+use bellwether_consistency::group::writing_reads::WritingReads;
+use bellwether_consistency::group::{
     self, Effect, Epoch, GroupEvent, GroupSettings, GroupState, Leader, LeaderKnowledge, Lineage, Position,
 };
+use bellwether_core::Moment;
+use bellwether_core::budget::Budget;
 use bellwether_core::status::SourceTrouble;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -61,10 +61,15 @@ pub struct Group {
     /// IDs of the endpoints whose database is down or silent.
     unreachable: Mutex<Vec<u64>>,
     /// For `leader.dns`; none for those of the system.
-    pub(super) name_servers: Mutex<Option<Vec<std::net::SocketAddr>>>,
+    name_servers: Mutex<Option<Vec<std::net::SocketAddr>>>,
 }
 
 impl Group {
+    /// The name servers for `leader.dns`; none for those of the system.
+    pub fn name_servers(&self) -> Option<Vec<std::net::SocketAddr>> {
+        self.name_servers.lock().clone()
+    }
+
     /// Sets the name servers that are asked for the name of the leader.
     pub fn set_name_servers(&self, servers: Option<Vec<std::net::SocketAddr>>) {
         *self.name_servers.lock() = servers;

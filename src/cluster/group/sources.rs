@@ -3,13 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::group::position::PositionType;
-use bellwether_core::group::{EpochKind, ObservationSource};
+use bellwether_consistency::group::position::PositionType;
+use bellwether_consistency::group::{EpochKind, ObservationSource};
 
 use super::database::DatabaseSettings;
 use super::question::Question;
-use super::registry::Registry;
-use super::registry::report::{FAST_POLL, RegistryTiming};
+use super::registry::{FAST_POLL, Registry, RegistryTiming};
 use bellwether_remote::redis::RedisAccess;
 
 /// Sources that name the leader.

@@ -5,8 +5,8 @@
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 
+use bellwether_consistency::group::{Coverage, Lineage, Position};
 use bellwether_core::Moment;
-use bellwether_core::group::{Coverage, Lineage, Position};
 use parking_lot::Mutex;
 
 use crate::Cluster;

@@ -10,8 +10,8 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bellwether_consistency::group::Lineage;
 use bellwether_core::Moment;
-use bellwether_core::group::Lineage;
 use bellwether_core::status::PostgresTrouble;
 use parking_lot::Mutex;
 use tokio::sync::Notify;

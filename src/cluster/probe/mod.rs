@@ -30,13 +30,13 @@ pub use self::settings::{CheckKind, CheckSettings, Http2Fallback, HttpCheck, MAX
 pub use self::steps::Step;
 use super::connect::announce;
 use super::{Cluster, Endpoint, MeshHop, drill};
-use bellwether_discovery::CHECK_PORT_LABEL;
 use bellwether_message::fail;
 use bellwether_net::drill::DrillSwitch;
 use bellwether_net::tcp::{self, ConnectOptions};
 use bellwether_net::tls::{Alpn, ClientTls};
 use bellwether_net::{Address, Io, SocketAddress, proxy_protocol};
 use bellwether_remote::Client;
+use bellwether_remote::discovery::CHECK_PORT_LABEL;
 use bellwether_remote::grpc::{Call, GrpcReply};
 pub use grpc::HEALTH;
 
@@ -134,7 +134,7 @@ async fn passed_by_connect(io: Io, address: SocketAddress) -> CheckOutcome {
 }
 
 /// Opens a connection for a protocol that starts TLS itself; also returns the name for that.
-pub(crate) async fn stream(target: &CheckTarget) -> Result<(Io, String), CheckOutcome> {
+pub async fn stream(target: &CheckTarget) -> Result<(Io, String), CheckOutcome> {
     let io = open(target, None, Payload::Nothing).await?;
     Ok((drill::attach_probe(io), target.names(None).0))
 }

@@ -1,7 +1,7 @@
 //! Warnings about transactions that are valid, but can run by mistake, run twice, or store a secret.
 
-use bellwether_core::transaction::caller::{is_credential, is_descriptive, is_token, user_rank};
-use bellwether_core::transaction::placeholder::{self, TextPart};
+use bellwether_consistency::transaction::caller::{is_credential, is_descriptive, is_token, user_rank};
+use bellwether_consistency::transaction::placeholder::{self, TextPart};
 use bellwether_route::HashKey;
 
 use crate::diagnostic::{Diagnostic, Diagnostics, Span};

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use bellwether_core::transaction::Verb;
-use bellwether_core::transaction::placeholder::{self, REQUEST, TextPart};
+use bellwether_consistency::transaction::Verb;
+use bellwether_consistency::transaction::placeholder::{self, REQUEST, TextPart};
 
 use super::{Alternatives, cluster_exists, headers, transaction_risks, undefined};
 use crate::diagnostic::{Diagnostic, Diagnostics, Span};

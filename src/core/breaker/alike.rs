@@ -89,7 +89,8 @@ pub(crate) fn operation_name(method: &str, path: &str) -> String {
 
 const LONGEST_OPERATION_NAME: usize = 120;
 
-pub(crate) fn is_id(segment: &str) -> bool {
+/// True if this segment of a path looks like the ID of a resource.
+pub fn is_id(segment: &str) -> bool {
     let digits = segment.bytes().filter(u8::is_ascii_digit).count();
     segment.len() > LONGEST_NAME || digits > MOST_DIGITS || (digits > 0 && digits == segment.len())
 }

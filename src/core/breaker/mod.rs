@@ -40,9 +40,10 @@ mod verdict;
 use std::sync::Arc;
 use std::time::Duration;
 
+pub use alike::is_id;
+pub(crate) use alike::operation_name;
 use alike::{Alike, MARKS};
 pub use alike::{LazyTraits, Traits};
-pub(crate) use alike::{is_id, operation_name};
 pub use kept::BreakerPair;
 pub use permit::Permit;
 use permit::PermitKind;

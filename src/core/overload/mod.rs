@@ -45,9 +45,9 @@ use self::evidence::Wasted;
 use self::limit::Episode;
 use self::operations::Operation;
 use self::state::{Abandonment, State};
-use crate::fair::Flow;
 use crate::moment::Moment;
 use crate::pages::Page;
+use crate::queue::fair::Flow;
 
 /// Number of requests that may wait unless `max_queue` is explicit. They would otherwise wait at the server, where each of them
 /// would cost a connection too, and a full queue refuses clients that might have been served.

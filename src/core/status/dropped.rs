@@ -1,6 +1,6 @@
 //! Things that are dropped without a failed request: log lines, spans, mirrored requests, stored results.
 
-use super::facts::PRESENT;
+use super::counts::PRESENT;
 use super::finding::{Finding, Impact};
 use super::words::counted;
 
@@ -36,7 +36,8 @@ pub enum Dropped {
 }
 
 impl Dropped {
-    pub(super) fn finding(&self, count: u64) -> Finding {
+    /// The problem that so many dropped things are.
+    pub fn finding(&self, count: u64) -> Finding {
         let lost = |noun| format!("The proxy lost {} in the last {PRESENT} s.", counted(count, noun));
         let covered = |cause, title: &str| Finding::new(cause, "process", Impact::Covered, title);
         match self {

@@ -53,7 +53,8 @@ impl Impact {
         self <= Self::Recovering
     }
 
-    pub(super) const fn refusing_if(is_noticed: bool) -> Self {
+    /// Refusing if users get errors, and otherwise covered.
+    pub const fn refusing_if(is_noticed: bool) -> Self {
         if is_noticed { Self::Refusing } else { Self::Covered }
     }
 }
@@ -98,7 +99,14 @@ pub struct Finding {
 }
 
 impl Finding {
-    pub(super) fn new(cause: &'static str, subject: &str, impact: Impact, title: impl AsRef<str>) -> Self {
+    /// The cause of a route whose path condition is empty.
+    pub const EMPTY_PATH: &'static str = "empty_path";
+
+    /// The cause of a failure drill.
+    pub const DRILL: &'static str = "drill";
+
+    /// A problem with its title and no further text.
+    pub fn new(cause: &'static str, subject: &str, impact: Impact, title: impl AsRef<str>) -> Self {
         Self {
             id: one_line(&format!("{cause}/{subject}")),
             cause,
@@ -132,29 +140,32 @@ impl Finding {
     pub fn effect(&self) -> &'static str {
         match self.cause {
             super::harm::LEVEL_LOWERED | super::harm::CACHE_STALE => "users may get old data",
-            super::drill::DRILL => "this is a simulation",
-            super::empty_path::EMPTY_PATH => "a path may be open to everyone",
+            Self::DRILL => "this is a simulation",
+            Self::EMPTY_PATH => "a path may be open to everyone",
             _ => self.impact.words(),
         }
     }
 
-    pub(super) fn why(mut self, text: impl AsRef<str>) -> Self {
+    /// Adds the evidence.
+    pub fn why(mut self, text: impl AsRef<str>) -> Self {
         self.why = one_line(text.as_ref());
         self
     }
 
-    pub(super) fn does(mut self, text: impl AsRef<str>) -> Self {
+    /// Adds what the proxy does about it.
+    pub fn does(mut self, text: impl AsRef<str>) -> Self {
         self.does = one_line(text.as_ref());
         self
     }
 
-    pub(super) fn you(mut self, text: impl AsRef<str>) -> Self {
+    /// Adds what the operator can do.
+    pub fn you(mut self, text: impl AsRef<str>) -> Self {
         self.you = one_line(text.as_ref());
         self
     }
 
     /// Sets the command from its arguments, which are quoted for a shell.
-    pub(super) fn command(mut self, arguments: &[&str]) -> Self {
+    pub fn command(mut self, arguments: &[&str]) -> Self {
         let words: Vec<String> = arguments.iter().map(|word| shell_word(word)).collect();
         self.command = Some(format!("bellwether {}", words.join(" ")));
         self

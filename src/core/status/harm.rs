@@ -3,7 +3,7 @@
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
-use super::facts::PRESENT;
+use super::counts::PRESENT;
 use super::finding::{Finding, Impact};
 use super::words::counted;
 use crate::moment::Moment;

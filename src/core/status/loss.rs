@@ -89,7 +89,7 @@ pub fn is_rejection(reason: Reason) -> bool {
 
 /// Kind of failure as a key of [`super::FailureCounts`] names it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum FailureKind<'a> {
+pub enum FailureKind<'a> {
     /// A status from the service.
     Status(&'a str),
     /// A gRPC status from the service.
@@ -99,18 +99,19 @@ pub(super) enum FailureKind<'a> {
 }
 
 impl<'a> FailureKind<'a> {
-    pub(super) fn of(key: &'a str) -> Self {
+    /// The kind for a key of [`super::FailureCounts`].
+    pub fn of(key: &'a str) -> Self {
         match Loss::all().find(|loss| loss.name() == key) {
             Some(loss) => Self::Lost(loss),
-            None if key == super::facts::GRPC_ERROR => Self::Grpc,
+            None if key == super::counts::GRPC_ERROR => Self::Grpc,
             None => Self::Status(key),
         }
     }
 
     /// Words that can follow a number.
-    pub(super) fn words(self) -> String {
+    pub fn words(self) -> String {
         match self {
-            Self::Status(super::facts::NO_RESPONSE) => "without a valid status".to_owned(),
+            Self::Status(super::counts::NO_RESPONSE) => "without a valid status".to_owned(),
             Self::Status(status) => format!("with {status}"),
             Self::Grpc => "with a gRPC error".to_owned(),
             Self::Lost(Loss::Ended(reason)) => format!("with \"{}\"", reason.title()),

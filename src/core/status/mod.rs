@@ -1,156 +1,30 @@
-//! Problems of a running proxy: what is wrong, how it affects users, and what to do about it.
+//! What the rest of the proxy counts and notes for `status`, and the [`Finding`] in which a problem is reported.
 //!
-//! [`judge`] is the only place that decides this. The log, `bellwether status`, systemd's status line and the web page
-//! print its sentences. A [`ProblemJournal`] follows the results over time, and decides about the lines of the log.
-//!
-//! Users are said to get errors only if some did in the last [`PRESENT`] seconds, or if a source that does not depend on
-//! requests says that they would.
-//!
-//! To add a cause, add a file that makes its [`Finding`]. An endpoint that a source takes out of service needs
-//! nothing: the evidence of that source is shown.
+//! The admin crate judges routes and clusters by these, and has most of the sentences.
 
 mod access_file;
-mod acme;
-mod called;
+mod counts;
 mod disagreement;
-mod drill;
 mod dropped;
-mod empty_path;
-mod facts;
 mod finding;
 mod harm;
-mod hidden_caller;
 mod http2;
-mod http3;
-mod journal;
-mod leader;
 mod loss;
-mod member;
-mod mesh;
-mod notice;
-mod overload;
 mod postgres;
-mod protection;
 mod recurring;
-mod rejected;
-mod service;
-mod silence;
 mod source;
-#[cfg(all(test, not(loom)))]
-mod tests;
 mod untrusted;
 pub mod words;
-mod writing_reads;
-
-use std::collections::{BTreeMap, BTreeSet};
 
 pub use access_file::{AccessFallback, AccessFileProblem};
-pub use acme::DueCertificate;
-pub use called::{CalledFacts, EgressNote, judge_called};
+pub use counts::{EgressNote, FailureCounts, GRPC_ERROR, NO_RESPONSE, PRESENT, is_often_rejected};
 pub use disagreement::{endpoints_disagree, suspect_lost_data};
-pub use drill::{drill_finding, mark_drilled};
 pub use dropped::{Dropped, Tally};
-pub use empty_path::empty_path;
-pub use facts::{
-    BreakerFacts, ClusterFacts, EndpointFacts, FailureCounts, GRPC_ERROR, LeaderFacts, NO_RESPONSE, PRESENT,
-    RouteFacts, TroubleKind,
-};
 pub use finding::{Finding, Impact};
 pub use harm::{Harm, RecentHarm, hanging_requests, judge_by_clients};
-pub use hidden_caller::hidden_caller;
 pub use http2::{FullConnection, moved_to_http1};
-pub use http3::Http3Notice;
-pub use journal::{JournalLine, OpenProblem, ProblemJournal};
-pub use leader::{mark_members, mark_stalled};
-pub use loss::{Loss, is_failure, is_rejection};
-pub use member::{GroupReview, MemberWatch};
-pub use mesh::MeshNotice;
-pub use notice::Notice;
-pub use overload::{add_abandoned, add_growing_queue, add_overload, name_holders};
+pub use loss::{FailureKind, Loss, is_failure, is_rejection};
 pub use postgres::PostgresTrouble;
-pub use protection::Protection;
 pub use recurring::{Recurrence, recurring_errors};
-pub use rejected::{RejectedConnections, RejectedRequests, is_often_rejected};
-pub use silence::{Activity, Hang, SilenceWatch};
 pub use source::SourceTrouble;
 pub use untrusted::UntrustedProxy;
-pub use writing_reads::writing_reads;
-
-/// State of a proxy at one moment. Routes and clusters without any trouble may be left out.
-#[derive(Debug, Default)]
-pub struct StatusFacts {
-    /// Clusters with trouble, and those of `routes`.
-    pub clusters: Vec<ClusterFacts>,
-    /// Routes with recent failures, or with a breaker that is not closed.
-    pub routes: Vec<RouteFacts>,
-    /// Conditions that are judged on their own.
-    pub notices: Vec<Notice>,
-}
-
-/// Finds the problems, one for each cause. Those that affect users most come first.
-#[must_use]
-pub fn judge(facts: &StatusFacts) -> Vec<Finding> {
-    let mut found: Vec<Finding> = facts.notices.iter().filter_map(Notice::finding).collect();
-    // Failures of a route in maintenance say nothing about its cluster.
-    let explained: BTreeSet<String> = found.iter().flat_map(|finding| finding.routes.clone()).collect();
-    let mut by_cluster: BTreeMap<&str, Vec<&RouteFacts>> = BTreeMap::new();
-    for route in facts
-        .routes
-        .iter()
-        .filter(|route| !explained.contains(&route.name))
-    {
-        match &route.cluster {
-            Some(cluster) => by_cluster.entry(cluster).or_default().push(route),
-            None => found.extend(service::of_route(route)),
-        }
-    }
-    for cluster in &facts.clusters {
-        let routes = by_cluster.remove(&*cluster.name).unwrap_or_default();
-        // Each of these explains the ones after it.
-        let causes = [
-            leader::judge(cluster, &routes),
-            service::judge(cluster, &routes),
-            service::endpoints_out(cluster),
-        ];
-        let mut explained_by = Vec::new();
-        for mut finding in causes.into_iter().flatten() {
-            if cluster.endpoints == 0 {
-                notice::explain_by_discovery(&mut finding, &cluster.name, &mut found);
-            }
-            finding.cluster = Some(cluster.name.clone());
-            finding.explained_by.clone_from(&explained_by);
-            explained_by.push(finding.id.clone());
-            found.push(finding);
-        }
-    }
-    found.sort_by(|a, b| (a.impact, &a.id).cmp(&(b.impact, &b.id)));
-    found.dedup_by(|a, b| a.id == b.id);
-    found
-}
-
-/// Summary of problems that are ordered by impact, in one line.
-#[must_use]
-pub fn headline(problems: &[&OpenProblem]) -> String {
-    match problems.first() {
-        None => "All is well".to_owned(),
-        Some(first) if first.finding.impact <= Impact::Rejecting => first.finding.title.clone(),
-        Some(_) => {
-            let mut findings = problems.iter().map(|problem| &problem.finding);
-            let stale = findings.find(|finding| member::still_serves(finding));
-            stale
-                .map_or("Users are not affected", |finding| &finding.title)
-                .to_owned()
-        }
-    }
-}
-
-/// Like [`headline`], but one that agrees with the figures of the last ten seconds, which are shown beside it.
-#[must_use]
-pub fn headline_beside(problems: &[&OpenProblem], requests: u64, failed: u64) -> String {
-    let is_told = problems.first().is_some_and(|first| first.finding.impact.hurts());
-    if is_told || failed == 0 || failed * 100 < requests {
-        return headline(problems);
-    }
-    let requests = words::counted(requests.max(failed), "request");
-    format!("{failed} of {requests} failed in the last 10 s")
-}

@@ -51,7 +51,7 @@ pub fn one_line(text: &str) -> String {
 }
 
 /// The first few items, and the number of the others.
-pub(super) fn listed(items: impl ExactSizeIterator<Item = String>, separator: &str) -> String {
+pub fn listed(items: impl ExactSizeIterator<Item = String>, separator: &str) -> String {
     let more = items.len().saturating_sub(NAMED);
     let mut named: Vec<String> = items.take(NAMED).collect();
     named.extend((more > 0).then(|| format!("and {more} more")));

@@ -23,7 +23,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use bellwether_discovery::kubernetes::Pod;
+use bellwether_remote::discovery::kubernetes::Pod;
 use bellwether_translate::workload::PodSettings;
 use bellwether_translate::{Key, Kind, Name, Object, Objects, PolicyReview, Settings};
 use kube::core::ApiResource;

@@ -31,7 +31,7 @@ use super::mesh::{Detail, HISTORY_PATH, LEADER_REPORTS_PATH, Mesh, PodIdentity, 
 use super::pods::Report;
 use crate::protocol::{Answer, MAX_WAIT_SECONDS, PATH, Poll, Version};
 use crate::{Problem, edges, leader};
-use bellwether_link::protocol::PATH as MESH_PATH;
+use bellwether_remote::link::protocol::PATH as MESH_PATH;
 
 const MAX_CONNECTIONS: usize = 30_000;
 const MAX_POLL_BYTES: usize = 4 << 20;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bellwether_link::leaders::GroupReport;
+use bellwether_remote::link::leaders::GroupReport;
 use serde::{Deserialize, Serialize};
 
 use crate::edges::table;

@@ -7,7 +7,7 @@ mod callers;
 use std::io::Write as _;
 use std::time::Duration;
 
-use bellwether_link::leaders::{Action, Order};
+use bellwether_remote::link::leaders::{Action, Order};
 use bellwether_translate::mesh::{LeaderPolicy, ORDERS};
 use bellwether_translate::{Kind, Name, Object};
 use k8s_openapi::jiff::SignedDuration;

@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_link::traffic::{EgressState, Outcomes, Pace, Verdict, is_often_rejected};
+use bellwether_remote::link::traffic::{EgressState, Outcomes, Pace, Verdict, is_often_rejected};
 
 use super::{Call, Cause, Service, Traffic};
 

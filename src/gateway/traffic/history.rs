@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bellwether_link::traffic::{Outbound, Protocol, TrafficReport, Verdict};
+use bellwether_remote::link::traffic::{Outbound, Protocol, TrafficReport, Verdict};
 use serde::{Deserialize, Serialize};
 
 use super::merge::{is_outside_host, judged_calls};

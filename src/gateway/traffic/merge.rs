@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_link::traffic::{
+use bellwether_remote::link::traffic::{
     Addressed, EgressState, Latency, Outbound, Outcomes, Pace, Protocol, TrafficReport, Verdict,
     is_often_rejected,
 };

@@ -18,7 +18,7 @@ mod text;
 
 use std::collections::BTreeSet;
 
-use bellwether_link::traffic::{EgressState, Protocol, StatusProblem};
+use bellwether_remote::link::traffic::{EgressState, Protocol, StatusProblem};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::history::{EdgeHistory, History, OutsideCall, Recorded};

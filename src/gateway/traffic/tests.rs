@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_link::protocol::Report;
-use bellwether_link::traffic::TrafficReport;
+use bellwether_remote::link::protocol::Report;
+use bellwether_remote::link::traffic::TrafficReport;
 use bellwether_translate::Name;
 use serde_json::{Value, json};
 

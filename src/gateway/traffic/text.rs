@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bellwether_link::traffic::{EgressState, Protocol};
+use bellwether_remote::link::traffic::{EgressState, Protocol};
 
 use super::history::Point;
 use super::{Call, Cause, EdgeHistory, Kind, Service, Traffic};

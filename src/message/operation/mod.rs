@@ -26,7 +26,7 @@ use http::header::{self, HeaderName};
 
 use super::grpc;
 
-pub use bellwether_core::group::Operation;
+pub use bellwether_consistency::group::Operation;
 pub use descriptors::Idempotency;
 pub use redis::may_return_bare_value;
 

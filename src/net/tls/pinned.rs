@@ -147,7 +147,7 @@ impl ClientCertVerifier for PinnedClients {
 mod tests {
     use std::fs;
 
-    use bellwether_core::group::bytes::to_base64url;
+    use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
     use rustls::ServerConfig;
     use rustls::sign::{CertifiedKey, SingleCertAndKey};
     use rustls_pki_types::pem::PemObject as _;
@@ -224,7 +224,7 @@ mod tests {
             old.signature_algorithm().to_der().unwrap(),
             old.signature().to_der().unwrap(),
         ]);
-        let mut text = to_base64url(&new).replace('-', "+").replace('_', "/");
+        let mut text = BASE64_STANDARD_NO_PAD.encode(&new);
         while !text.len().is_multiple_of(4) {
             text.push('=');
         }

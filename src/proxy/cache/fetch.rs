@@ -13,7 +13,7 @@ use bellwether_cache::{
     Audience, Content, ContentWriter, Entry, Exchange, Failure, Progress, Settings, Store, Terms, Ticket,
     Wishes, judge, merge_not_modified, remove_conditions,
 };
-use bellwether_core::group::cached::Provenance;
+use bellwether_consistency::group::cached::Provenance;
 use bellwether_core::{Moment, Reason};
 use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_snapshot::{ClusterId, Route, Target};

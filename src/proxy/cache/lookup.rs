@@ -10,7 +10,7 @@ use bellwether_cache::{
     Audience, CacheStatus, Entry, Key, RequestKind, Selecting, Settings, Store, Wishes, names_credentials,
 };
 use bellwether_cluster::Cluster;
-use bellwether_core::group::{CapPreference, ConsistencyLevel, Operation};
+use bellwether_consistency::group::{CapPreference, ConsistencyLevel, Operation};
 use bellwether_headers::{HeaderFlags, HeaderLine, Headers};
 use bellwether_message::forwarded::Trust;
 use bellwether_message::session;

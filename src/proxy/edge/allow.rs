@@ -20,7 +20,7 @@ use bellwether_headers::Headers;
 use bellwether_message::jwt::BearerToken;
 use bellwether_message::users::BasicLogin;
 use bellwether_message::{grpc, list};
-use bellwether_snapshot::edge::{AccessRule, PasswordRule, TokenKeys, TokenRule};
+use bellwether_snapshot::allow::{AccessRule, PasswordRule, TokenKeys, TokenRule};
 
 /// Headers with which some frameworks serve another path than the one that the login service has approved.
 const PATH_OVERRIDES: [HeaderName; 2] = [

@@ -22,8 +22,7 @@ use bellwether_message::request_field::{RequestField, RequestValues};
 use bellwether_message::request_id::REQUEST_ID;
 use bellwether_message::sign_in::SignInPage;
 use bellwether_message::template::TemplateValues;
-use bellwether_snapshot::edge::LoginQuestion;
-use bellwether_snapshot::edge::LoginService;
+use bellwether_snapshot::allow::{LoginQuestion, LoginService};
 use bellwether_wire::{ReceivedRequest, RequestBody};
 
 /// Greatest size of a login service's response in bytes.

@@ -409,7 +409,7 @@ async fn check_out(
     };
     let endpoint = &cluster.endpoints[index];
     let is_to_leader = || cluster.is_led_by(endpoint, cx.worker.tools.wheel.recent());
-    let needs_leader = is_to_leader() && cx.operation() == bellwether_core::group::Operation::Write;
+    let needs_leader = is_to_leader() && cx.operation() == bellwether_consistency::group::Operation::Write;
     let mut checkout = pin!(bellwether_cluster::with_time_left(
         time_for_connecting(cx),
         checkout

@@ -4,7 +4,7 @@
 //! response names the address at which the request arrived, and only a caller that has connected to that address takes the
 //! report for its own. The header has 16 bits of a hash, which tell a client nothing about the network.
 
-use bellwether_core::group::fence::WriteOutcome;
+use bellwether_consistency::group::fence::WriteOutcome;
 use bellwether_core::hash;
 use bellwether_headers::{HeaderFlags, Headers};
 use bellwether_message::reply::OUTCOME;

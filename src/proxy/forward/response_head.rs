@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use bellwether_core::group::fence::WriteOutcome;
+use bellwether_consistency::group::fence::WriteOutcome;
 use bytes::Bytes;
 use http::{HeaderName, HeaderValue, Response, StatusCode, header};
 
@@ -13,10 +13,8 @@ use crate::cache::respond::CachedResponse;
 use crate::forward::attempt::UpstreamResponse;
 use crate::forward::body::{Body, Streaming};
 use crate::forward::{reporter, upgrade};
-use crate::request::Request;
-use crate::request::admit;
 use crate::request::cx::RequestCx;
-use crate::request::extras;
+use crate::request::{Request, admit, extras};
 use bellwether_cluster::Cluster;
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::forwarded::Trust;

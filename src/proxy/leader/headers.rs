@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
+use bellwether_consistency::group::fence::WriteOutcome;
+use bellwether_consistency::group::{Basis, ConsistencyLevel};
 use bellwether_core::Reason;
-use bellwether_core::group::fence::WriteOutcome;
-use bellwether_core::group::{Basis, ConsistencyLevel};
 use bellwether_core::status::Harm;
 use http::HeaderValue;
 

@@ -13,8 +13,8 @@ use std::rc::Rc;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Waker};
 
+use bellwether_consistency::group::{GroupPhase, Leader, Role};
 use bellwether_core::Moment;
-use bellwether_core::group::{GroupPhase, Leader, Role};
 
 use bellwether_cluster::group::{Group, GroupSnapshot};
 use bellwether_wire::{Drain, DrainMember};

@@ -14,8 +14,8 @@ mod writing_reads;
 
 use std::time::Duration;
 
-use bellwether_core::group::consistency::OnStale;
-use bellwether_core::group::{Basis, CapPreference, ConsistencyLevel, Epoch, Leader, Need, Operation};
+use bellwether_consistency::group::consistency::OnStale;
+use bellwether_consistency::group::{Basis, CapPreference, ConsistencyLevel, Epoch, Leader, Need, Operation};
 use bellwether_core::{Moment, Phase, Reason};
 use http::{HeaderName, HeaderValue};
 

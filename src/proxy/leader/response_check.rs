@@ -4,10 +4,10 @@
 //! whatever the leader may have executed, and whatever the client is shown, goes through the same checks of
 //! [`Placement`](bellwether_cluster::group::placement::Placement) and into the session. The status only words the result.
 
+use bellwether_consistency::group::fence::WriteOutcome;
+use bellwether_consistency::group::token::Past;
+use bellwether_consistency::group::{Basis, ConsistencyLevel, Leader, Operation, Position};
 use bellwether_core::Reason;
-use bellwether_core::group::fence::WriteOutcome;
-use bellwether_core::group::token::Past;
-use bellwether_core::group::{Basis, ConsistencyLevel, Leader, Operation, Position};
 use http::{HeaderValue, StatusCode};
 
 use crate::forward::attempt::UpstreamResponse;

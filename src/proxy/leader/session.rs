@@ -9,8 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::group::token::{GroupId, Token};
-use bellwether_core::group::{ConsistencyLevel, Need};
+use bellwether_consistency::group::token::{GroupId, Token};
+use bellwether_consistency::group::{ConsistencyLevel, Need};
 use http::HeaderValue;
 
 use crate::request::cx::RequestCx;

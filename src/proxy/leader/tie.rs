@@ -2,7 +2,7 @@
 //!
 //! What goes on writing holds a [lease](super::lease), and ends with it at once. While that is in doubt its bytes
 //! wait, as long as a new write would. Everything is also
-//! [reviewed](bellwether_core::group::review) every few seconds. Until the first review a tie costs one timer.
+//! [reviewed](bellwether_consistency::group::review) every few seconds. Until the first review a tie costs one timer.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bellwether_core::group::review::{GRACE, Open, Review, Verdict};
-use bellwether_core::group::{CapPreference, LeaderRouting, MemberStatus, Operation};
+use bellwether_consistency::group::review::{GRACE, Open, Review, Verdict};
+use bellwether_consistency::group::{CapPreference, LeaderRouting, MemberStatus, Operation};
 use bellwether_core::{Moment, Reason};
 
 use crate::leader::lease::{LeaderClaim, LeaseGuard, LeaseState};

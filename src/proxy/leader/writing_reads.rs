@@ -1,8 +1,8 @@
-//! A request's part in learning which [reads write](bellwether_core::group::writing_reads).
+//! A request's part in learning which [reads write](bellwether_consistency::group::writing_reads).
 
 use bellwether_cluster::Cluster;
-use bellwether_core::group::Operation;
-use bellwether_core::group::writing_reads::{PathPattern, ReplicaError};
+use bellwether_consistency::group::Operation;
+use bellwether_consistency::group::writing_reads::{PathPattern, ReplicaError};
 use bellwether_snapshot::Route;
 use http::StatusCode;
 

@@ -19,12 +19,12 @@ use super::listener::{Accepting, ConnectionCounts};
 use super::*;
 use crate::Worker;
 use bellwether_cluster::pool::Pools;
-use bellwether_compile::compile;
 use bellwether_config::read::ConfigReader as Files;
 use bellwether_net::clock::Clock;
 use bellwether_net::{Io, PeerInfo, memory};
 use bellwether_remote::fleet::link::FleetLink;
 use bellwether_snapshot::cell::{Cell as SnapshotCell, SnapshotReader};
+use bellwether_snapshot::compile::compile;
 use bellwether_snapshot::{Snapshot, StateStore};
 use bellwether_telemetry::{
     AccessLog, AccessOutput, Events, Recorder, RecorderSettings, Sink, Vitals, WorkerId,

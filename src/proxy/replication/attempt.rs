@@ -4,8 +4,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::copies::DeliveryResult;
 use bellwether_core::Reason;
-use bellwether_core::copies::DeliveryResult;
 use bytes::Bytes;
 use http::Response;
 use tokio::time::Instant;

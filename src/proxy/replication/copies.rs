@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::copies::CopyVerdict;
+use bellwether_consistency::group::fence::WriteOutcome;
 use bellwether_core::Reason;
-use bellwether_core::copies::CopyVerdict;
-use bellwether_core::group::fence::WriteOutcome;
 use bellwether_core::retry::Exposure;
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode};

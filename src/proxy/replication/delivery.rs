@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use bellwether_consistency::copies::{CopyChange, CopyLog, CopyVerdict, DeliveryResult};
 use bellwether_core::Reason;
-use bellwether_core::copies::{CopyChange, CopyLog, CopyVerdict, DeliveryResult};
 use bytes::Bytes;
 use http::Response;
 use tokio::sync::mpsc::Receiver;

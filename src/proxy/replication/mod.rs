@@ -29,8 +29,8 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bellwether_consistency::group::Operation;
 use bellwether_core::Reason;
-use bellwether_core::group::Operation;
 
 pub(crate) use self::change::change_stores;
 pub(crate) use self::delivery::deliver;

@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bellwether_consistency::register::roster::Places;
 use bellwether_core::Reason;
-use bellwether_core::register::roster::Places;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout};
 

@@ -6,9 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::register::RegisterVersion;
+use bellwether_consistency::register::roster::{ListedStores, Majorities, Places, Roster, StoreSet};
 use bellwether_core::Reason;
-use bellwether_core::register::RegisterVersion;
-use bellwether_core::register::roster::{ListedStores, Majorities, Places, Roster, StoreSet};
 use http::{HeaderMap, HeaderValue, header};
 use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};

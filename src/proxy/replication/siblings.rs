@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
+use bellwether_consistency::register::{Dot, RegisterVersion, Siblings};
 use bellwether_core::Reason;
 use bellwether_core::backoff::exponential;
-use bellwether_core::register::{Dot, RegisterVersion, Siblings};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use tokio::time::{sleep, timeout};

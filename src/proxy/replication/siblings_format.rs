@@ -1,8 +1,8 @@
 //! Conflicting values as stores keep them, and as clients see them.
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use bellwether_core::group::position::{Position, PositionType};
-use bellwether_core::register::{Dot, Siblings};
+use bellwether_consistency::group::position::{Position, PositionType};
+use bellwether_consistency::register::{Dot, Siblings};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::copies::{CopyChange, CopyVerdict};
 use bellwether_core::Reason;
-use bellwether_core::copies::{CopyChange, CopyVerdict};
 use bytes::Bytes;
 use http::Response;
 use tokio::task::JoinSet;

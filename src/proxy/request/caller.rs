@@ -1,4 +1,4 @@
-//! Who has sent a request, as far as the [fair queues](bellwether_core::fair) of a cluster are concerned.
+//! Who has sent a request, as far as the [fair queues](bellwether_core::queue::fair) of a cluster are concerned.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::LazyLock;

@@ -9,9 +9,9 @@ use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use bellwether_consistency::group::fence;
 use bellwether_core::blame::Ending;
 use bellwether_core::breaker::Permit;
-use bellwether_core::group::fence;
 use bellwether_core::pages::Page;
 use bellwether_core::retry::Exposure;
 use bellwether_core::shed::Priority;

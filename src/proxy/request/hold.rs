@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use bellwether_cluster::{Cluster, ClusterSeat, ClusterState};
 use bellwether_core::bulkhead::{Bulkhead, Ticket, WaitEnd, is_far_below};
-use bellwether_core::fair::Flow;
 use bellwether_core::limit::{PlaceOwner, RequestClass};
 use bellwether_core::overload::Source;
 use bellwether_core::pages::Page;
+use bellwether_core::queue::fair::Flow;
 use bellwether_core::shed::Priority;
 use bellwether_snapshot::{Route, RouteSeat, RouteState};
 

@@ -2,8 +2,8 @@
 
 use std::borrow::Cow;
 
+use bellwether_consistency::group::Operation;
 use bellwether_core::Reason;
-use bellwether_core::group::Operation;
 use http::StatusCode;
 
 use crate::request::cx::RequestCx;

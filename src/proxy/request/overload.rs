@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bellwether_cluster::{Cluster, ClusterState, OverloadOptions, QueueOptions, QueueRejection};
 use bellwether_core::blame::Ending;
-use bellwether_core::fair::Flow;
 use bellwether_core::overload::{Admission, AttemptEnd, Review, Sent, Slot, Source};
+use bellwether_core::queue::fair::Flow;
 use bellwether_core::turn::TimeLimit;
 use bellwether_core::{Moment, Phase, Reason};
 use bellwether_headers::Headers;

@@ -1,8 +1,8 @@
 //! Error responses: reason, outcome of a write, and when to retry.
 
+use bellwether_consistency::group::fence::WriteOutcome;
 use bellwether_core::Reason;
 use bellwether_core::blame::{Ending, reported};
-use bellwether_core::group::fence::WriteOutcome;
 use bellwether_core::retry::Exposure;
 use bellwether_core::turn::Turn;
 use bytes::Bytes;

@@ -6,7 +6,7 @@
 use std::future::pending;
 use std::time::Duration;
 
-use bellwether_core::group::hold::HoldRefusal;
+use bellwether_consistency::group::hold::HoldRefusal;
 
 use bellwether_cluster::Cluster;
 use bellwether_cluster::connect::ConnectError;

@@ -26,9 +26,8 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bellwether_core::group::Operation;
-use bellwether_core::group::review::Open;
-use bellwether_core::group::{ConsistencyLevel, Need};
+use bellwether_consistency::group::review::Open;
+use bellwether_consistency::group::{ConsistencyLevel, Need, Operation};
 use bellwether_core::limit::RequestClass;
 use bellwether_core::retry::RetryState;
 use bellwether_core::shed::Priority;

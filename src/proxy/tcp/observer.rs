@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
-use bellwether_core::group::review::GRACE;
+use bellwether_consistency::group::review::GRACE;
 use bellwether_core::{Moment, Reason};
 
 use crate::leader::tie::Tie;

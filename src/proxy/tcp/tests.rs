@@ -4,21 +4,21 @@
 use std::cell::RefCell;
 use std::net::SocketAddr;
 
-use bellwether_core::Prng;
-use bellwether_core::group::{
+use bellwether_consistency::group::{
     Authority, Effect, Epoch, EpochKind, GroupEvent, Observation, ObservationSource, Operation, Role,
 };
+use bellwether_core::Prng;
 use tempfile::TempDir;
 use tokio::net::UnixListener;
 
 use super::*;
 use bellwether_cluster::pool::Pools;
-use bellwether_compile::compile;
 use bellwether_config::read::ConfigReader as Files;
 use bellwether_net::clock::Clock;
 use bellwether_net::memory;
 use bellwether_remote::fleet::link::FleetLink;
 use bellwether_snapshot::cell::{Cell as SnapshotCell, SnapshotReader};
+use bellwether_snapshot::compile::compile;
 use bellwether_snapshot::{LeaderTerms, OnLeaderChange, StateStore};
 use bellwether_telemetry::{
     AccessLog, AccessOutput, Events, Recorder, RecorderSettings, Sink, Vitals, WorkerId,
@@ -68,7 +68,7 @@ impl Group {
             .group
             .set_members(&leadership.settings, &ids, tools.wheel.now());
         let tcp = Tcp {
-            allow: bellwether_snapshot::edge::AllowedNetworks::Any,
+            allow: bellwether_snapshot::allow::AllowedNetworks::Any,
             target: bellwether_snapshot::TcpTarget::Cluster(of_listener.target.clusters()[0]),
             idle_timeout: of_listener.idle_timeout,
             terms: LeaderTerms {

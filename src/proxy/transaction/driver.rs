@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::transaction::{
+use bellwether_consistency::transaction::{
     Coordinator, Intervention, NotApplicable, StepResult, StepState, TransactionEffect, TransactionState,
     Verb,
 };

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bellwether_core::transaction::caller::{
+use bellwether_consistency::transaction::caller::{
     changes_with_token, is_credential, is_descriptive, is_renewed_proof, is_token, user_rank,
 };
 use http::header::{AUTHORIZATION, COOKIE};

@@ -1,6 +1,6 @@
 //! Requests that begin a transaction, or ask for the result of one by its idempotency key.
 //!
-//! [`bellwether_core::transaction`] decides, and a task of this worker performs the steps (`driver`). The request only waits.
+//! [`bellwether_consistency::transaction`] decides, and a task of this worker performs the steps (`driver`). The request only waits.
 //!
 //! Invariants: a client gets no result and no 202 that the store does not have; after a 202, the same request begins no
 //! other transaction before it has got the result.
@@ -17,10 +17,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::group::fence::WriteOutcome;
+use bellwether_consistency::transaction::Coordinator;
+use bellwether_consistency::transaction::placeholder::REQUEST;
 use bellwether_core::backoff::exponential;
-use bellwether_core::group::fence::WriteOutcome;
-use bellwether_core::transaction::Coordinator;
-use bellwether_core::transaction::placeholder::REQUEST;
 use bellwether_core::{Phase, Reason};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};

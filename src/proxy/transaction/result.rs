@@ -1,7 +1,7 @@
 //! The response to the client of a transaction. It is made from the record alone, so every proxy gives the same one.
 
+use bellwether_consistency::transaction::{AbortCause, TransactionState, Verb};
 use bellwether_core::Reason;
-use bellwether_core::transaction::{AbortCause, TransactionState, Verb};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use serde_json::json;

@@ -7,9 +7,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::transaction::{StepResult, Verb};
 use bellwether_core::Reason;
 use bellwether_core::shed::Priority;
-use bellwether_core::transaction::{StepResult, Verb};
 use http::{HeaderMap, HeaderName, HeaderValue, Uri};
 use http_body::Body as _;
 

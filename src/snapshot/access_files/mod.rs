@@ -6,6 +6,7 @@
 //! object has kept from a damaged file, nor apply the file by other rules.
 
 mod entries;
+mod named;
 mod timing;
 
 use std::collections::BTreeMap;
@@ -22,6 +23,8 @@ use bellwether_route::addresses::LiveAddresses;
 use parking_lot::Mutex;
 
 use self::entries::{Entries, KeyList, UserList};
+pub(crate) use self::named::NamedFiles;
+pub use self::named::PlannedAccessFile;
 pub use self::timing::pause;
 use self::timing::{Seen, Timing};
 

@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::PATIENCE;
-use bellwether_discovery::kubernetes::{KnownPod, Pod, PodSidecar};
 use bellwether_net::tls::Sidecar;
+use bellwether_remote::discovery::kubernetes::{KnownPod, Pod, PodSidecar};
 use bellwether_remote::kubernetes::KubernetesApi;
 
 /// Number of addresses at which all are forgotten.

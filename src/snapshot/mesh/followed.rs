@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use bellwether_discovery::kubernetes::CalledPort;
+use bellwether_remote::discovery::kubernetes::CalledPort;
 
 /// Greatest number of ports that are followed. Each has a watch of its own.
 const MAX_FOLLOWED: usize = 1024;

@@ -5,6 +5,7 @@
 //! [`MeshConnection`] for life, so no later snapshot can turn it into plain text.
 
 mod addresses;
+mod compile;
 mod egress;
 mod followed;
 mod host_addresses;
@@ -24,15 +25,19 @@ use tokio::time::timeout;
 
 pub use self::addresses::PodAddresses;
 use self::addresses::PodAnswer;
+#[cfg(test)]
+pub(crate) use self::compile::follow;
+pub use self::compile::{MeshPlan, follow_services};
+pub(crate) use self::compile::{caller_rules, egress, of_cluster, plan, settings};
 pub use self::egress::{Clearance, Egress};
 pub use self::followed::{FollowState, FollowedService, FollowedServices};
 pub use self::plain_text::{PlainText, PlainTextLog, PlainTextUse};
 pub use self::probes::{KubeletProbes, ProbedPort};
 pub use self::targets::DirectCall;
 use super::{ClusterId, Route};
-pub use bellwether_discovery::kubernetes::PortProtocol;
-use bellwether_discovery::kubernetes::{CalledPort, EntryKind, Pod, ServiceDirectory, refresh};
 use bellwether_net::tls::{MeshTls, Sidecar};
+pub use bellwether_remote::discovery::kubernetes::PortProtocol;
+use bellwether_remote::discovery::kubernetes::{CalledPort, EntryKind, Pod, ServiceDirectory, refresh};
 use bellwether_remote::kubernetes::KubernetesApi;
 use bellwether_route::addresses::Addresses;
 

@@ -11,7 +11,7 @@ mod unprotected;
 use std::collections::BTreeMap;
 
 pub use crate::policy::egress::is_single_host;
-pub use bellwether_discovery::kubernetes::Pod;
+pub use bellwether_remote::discovery::kubernetes::Pod;
 
 pub use self::annotations::INJECTED;
 pub use self::file::{Additions, Defaults, SidecarFiles};

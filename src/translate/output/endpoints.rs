@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use bellwether_discovery::DiscoveredEndpoint;
-use bellwether_discovery::kubernetes::{PodSidecar, ServicePort, members};
 use bellwether_net::tls::Sidecar;
+use bellwether_remote::discovery::DiscoveredEndpoint;
+use bellwether_remote::discovery::kubernetes::{PodSidecar, ServicePort, members};
 use serde_json::{Value, json};
 
 use crate::backend::{Cluster, Source};

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bellwether_core::egress::HostPattern;
-use bellwether_discovery::kubernetes::Pod;
+use bellwether_remote::discovery::kubernetes::Pod;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

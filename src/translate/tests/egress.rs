@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_compile::Compiled;
 use bellwether_core::egress::Verdict;
+use bellwether_snapshot::compile::Compiled;
 use bellwether_translate::PolicyReview;
 use bellwether_translate::mesh::{Files, Pod};
 use serde_json::{Value, json};

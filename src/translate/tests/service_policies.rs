@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_compile::Compiled;
+use bellwether_snapshot::compile::Compiled;
 use serde_json::{Value, json};
 
 use crate::services::{files, outcome, sidecar, translate};

@@ -6,9 +6,9 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::sync::Arc;
 
-use bellwether_compile::Compiled;
 use bellwether_headers::Headers;
 use bellwether_route::RequestView;
+use bellwether_snapshot::compile::Compiled;
 use bellwether_translate::mesh::Pod;
 use bellwether_translate::{Objects, ROOT_FILE, Translation, Translator};
 use proptest::prelude::*;

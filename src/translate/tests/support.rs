@@ -6,10 +6,10 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use bellwether_compile::Compiled;
 use bellwether_config::{ConfigReader, Diagnostics};
 use bellwether_headers::Headers;
 use bellwether_route::RequestView;
+use bellwether_snapshot::compile::Compiled;
 use bellwether_translate::workload::{self, PodSettings};
 use bellwether_translate::{
     GatewayOutput, Key, Kind, Name, Object, Objects, Proxies, ROOT_FILE, Settings, Translation, Translator,
@@ -162,7 +162,7 @@ pub(crate) fn compile(files: &BTreeMap<String, String>) -> Result<Compiled, Stri
         .read(&folder.path().join(ROOT_FILE))
         .map_err(|found| errors(&found))?;
     let mut found = document.diagnostics.clone();
-    bellwether_compile::dry_run(&document, &mut found).ok_or_else(|| errors(&found))
+    bellwether_snapshot::compile::dry_run(&document, &mut found).ok_or_else(|| errors(&found))
 }
 
 pub(crate) fn compile_all(translation: &Translation) -> Result<(), String> {

@@ -2,7 +2,7 @@
 //! again. Two that were read can be joined in any order, and nothing that either had seen is lost on one history.
 #![no_main]
 
-use bellwether_core::group::token::{GroupId, MAX_BYTES, Token, seal};
+use bellwether_consistency::group::token::{GroupId, MAX_BYTES, Token, seal};
 use libfuzzer_sys::fuzz_target;
 
 fn again(token: &Token, mac: [u8; 16]) -> Token {

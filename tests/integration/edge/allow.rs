@@ -174,7 +174,7 @@ async fn a_change_of_the_file_before_its_watch_begins_is_noticed() {
     let start = Start::new(&config("allow: { users: users }", &Upstream::named("app"))).file("users", ADA);
     let document = bellwether_config::read(&start.folder().join("bellwether.yaml")).expect("a valid file");
     let mut diagnostics = document.diagnostics.clone();
-    bellwether_compile::dry_run(&document, &mut diagnostics).expect("a valid file");
+    bellwether_snapshot::compile::dry_run(&document, &mut diagnostics).expect("a valid file");
     assert!(!document.recording.is_outdated());
     let _folder = start.file("users", ADA_CHANGED);
     assert!(document.recording.is_outdated());

@@ -1,8 +1,8 @@
 //! Which routes apply to captured connections that are passed on as bytes. `capture.rs` has this with the kernel.
 
-use bellwether_compile::dry_run;
 use bellwether_config::read_bytes;
 use bellwether_route::ConnectionFacts;
+use bellwether_snapshot::compile::dry_run;
 
 use super::{BILLING, WEB};
 

@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::path::PathBuf;
 
-use bellwether_core::transaction::Intervention;
+use bellwether_consistency::transaction::Intervention;
 use bellwether_store::record::StoredCommand;
 
 use super::shop::*;

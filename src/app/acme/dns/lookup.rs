@@ -34,7 +34,7 @@ impl Resolvers {
         let resolvers = if are_configured {
             settings.resolvers.clone()
         } else {
-            let system = tokio::task::block_in_place(bellwether_discovery::dns::system_servers);
+            let system = tokio::task::block_in_place(bellwether_remote::discovery::dns::system_servers);
             let system = system.map_err(|error| format!("{error}; set `acme.dns.resolvers`"))?;
             system.into_iter().map(address).collect()
         };

@@ -3,7 +3,7 @@
 //! They may have been wrong, and a database may have been restored or made anew. So their word counts only until the pod that they
 //! have named speaks for itself.
 
-use bellwether_core::group::{Epoch, Observation, Role};
+use bellwether_consistency::group::{Epoch, Observation, Role};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
@@ -41,8 +41,8 @@ pub(super) fn judge(
 
 #[cfg(test)]
 mod tests {
+    use bellwether_consistency::group::{EpochKind, Member, ObservationSource};
     use bellwether_core::Moment;
-    use bellwether_core::group::{EpochKind, Member, ObservationSource};
 
     use super::*;
 

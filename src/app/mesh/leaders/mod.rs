@@ -10,9 +10,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::group::state::Durable;
+use bellwether_consistency::group::{Epoch, EpochKind, GroupEvent, GroupPhase, Member, Role};
 use bellwether_core::Moment;
-use bellwether_core::group::state::Durable;
-use bellwether_core::group::{Epoch, EpochKind, GroupEvent, GroupPhase, Member, Role};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -20,8 +20,8 @@ use self::inherited::Verdict;
 use bellwether_admin::{AdminContext, LeaderOrders};
 use bellwether_cluster::group::{Group, GroupSnapshot, Leadership};
 use bellwether_cluster::{Cluster, Endpoint};
-use bellwether_discovery::kubernetes::{EntryKind, ServiceDirectory};
-use bellwether_link::leaders::{GroupReport, KnownLeader, Order, ServiceLeaders};
+use bellwether_remote::discovery::kubernetes::{EntryKind, ServiceDirectory};
+use bellwether_remote::link::leaders::{GroupReport, KnownLeader, Order, ServiceLeaders};
 use bellwether_snapshot::mesh::MeshState;
 
 /// Least time between two reviews; the state of a group can change with every write.

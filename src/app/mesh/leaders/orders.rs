@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_admin::LeaderOrders;
-use bellwether_link::leaders::{Action, Order, Receipt};
+use bellwether_remote::link::leaders::{Action, Order, Receipt};
 
 use super::{SharedGroup, entry};
 

@@ -12,7 +12,7 @@ use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_core::arbiter::EndpointStatus;
 use bellwether_core::breaker::BreakerState;
 use bellwether_core::status::{EgressNote, Finding};
-use bellwether_link::traffic::{Addressed, Counts, EgressState, Outbound, Protocol};
+use bellwether_remote::link::traffic::{Addressed, Counts, EgressState, Outbound, Protocol};
 use bellwether_snapshot::{Route, Snapshot};
 use bellwether_telemetry::ProcessMetrics;
 use bellwether_telemetry::calls::{CallMetrics, CallTarget};

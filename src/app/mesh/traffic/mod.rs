@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use bellwether_admin::AdminContext;
 use bellwether_core::status::{Finding, Impact};
-use bellwether_link::traffic::{ActivityWindow, Inbound, Pace, StatusProblem, TrafficReport};
 use bellwether_net::capture;
+use bellwether_remote::link::traffic::{ActivityWindow, Inbound, Pace, StatusProblem, TrafficReport};
 use bellwether_snapshot::Snapshot;
 use bellwether_telemetry::CallerCount;
 use bellwether_telemetry::calls::{CallTarget, OTHER_HOSTS};

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bellwether_cluster::Cluster;
-use bellwether_discovery::kubernetes::CalledPort;
-use bellwether_link::traffic::Protocol;
+use bellwether_remote::discovery::kubernetes::CalledPort;
+use bellwether_remote::link::traffic::Protocol;
 use bellwether_snapshot::{Direction, Listener, Route, Snapshot};
 
 pub(super) struct Port<'a> {

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 
 use bellwether_core::Reason;
 use bellwether_core::status::Loss;
-use bellwether_link::traffic::{Addressed, Counts};
+use bellwether_remote::link::traffic::{Addressed, Counts};
 use bellwether_telemetry::calls::{CallFailure, CallMetrics};
 use bellwether_telemetry::{CallerCount, ClusterMetrics, RouteMetrics};
 

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use bellwether_core::status::Finding;
-use bellwether_link::traffic::{Activity, Addressed, Backlog, Counts, Outbound, Pace, Protocol, Verdict};
+use bellwether_remote::link::traffic::{
+    Activity, Addressed, Backlog, Counts, Outbound, Pace, Protocol, Verdict,
+};
 use tokio::time::Instant;
 
 use super::edges::{Edge, EdgeKey};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_core::group::Lineage;
+use bellwether_consistency::group::Lineage;
 
 /// The highest sequence number of each domain in lists such as `0-1-100,1-2-7`.
 pub(super) fn of_mariadb(lists: &[&str]) -> Option<String> {
@@ -60,8 +60,8 @@ fn text(counters: &BTreeMap<String, u64>) -> String {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_core::group::Position;
-    use bellwether_core::group::position::PositionType;
+    use bellwether_consistency::group::Position;
+    use bellwether_consistency::group::position::PositionType;
 
     use super::*;
 

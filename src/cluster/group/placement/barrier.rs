@@ -7,12 +7,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::Moment;
-use bellwether_core::group::consistency::ReadFrom;
-use bellwether_core::group::{
+use bellwether_consistency::group::consistency::ReadFrom;
+use bellwether_consistency::group::{
     CapPreference, Coverage, GroupPhase, Leader, LeaderKnowledge, Lineage, Member, MemberStatus, Need,
     Position, Role, Set,
 };
+use bellwether_core::Moment;
 
 use tokio::sync::watch;
 

@@ -5,8 +5,10 @@
 
 use std::time::Duration;
 
-use bellwether_core::group::fence::{AckDecision, WriteOutcome, is_read_current, judge_ack};
-use bellwether_core::group::{Basis, ConsistencyLevel, Coverage, Leader, Lineage, Member, Need, Position};
+use bellwether_consistency::group::fence::{AckDecision, WriteOutcome, is_read_current, judge_ack};
+use bellwether_consistency::group::{
+    Basis, ConsistencyLevel, Coverage, Leader, Lineage, Member, Need, Position,
+};
 
 use super::Placement;
 use crate::group::Replicated;

@@ -13,12 +13,12 @@ mod effect;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::budget::Spent;
-use bellwether_core::group::hold::HoldRefusal;
-use bellwether_core::group::{
+use bellwether_consistency::group::hold::HoldRefusal;
+use bellwether_consistency::group::{
     ConsistencyLevel, GroupEvent, GroupPhase, Leader, LeaderRouting, Member, MemberStatus, Need, Operation,
     ReadPolicy, RouteTo, RoutingInput, Set,
 };
+use bellwether_core::budget::Spent;
 use bellwether_core::panic::PanicSettings;
 use bellwether_core::{Moment, Reason};
 

@@ -1,7 +1,7 @@
 //! Presets for databases. Their [clients](crate::group::database) answer with JSON of one form.
 
-use bellwether_core::group::EpochKind;
-use bellwether_core::group::position::PositionType;
+use bellwether_consistency::group::EpochKind;
+use bellwether_consistency::group::position::PositionType;
 
 use super::{epoch, get, json, nothing, one_of, position};
 use crate::group::database::Engine;

@@ -8,10 +8,10 @@ mod databases;
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use bellwether_core::group::consistency::Strong;
-use bellwether_core::group::observation::Authority;
-use bellwether_core::group::position::PositionType;
-use bellwether_core::group::{Durability, EpochKind};
+use bellwether_consistency::group::consistency::Strong;
+use bellwether_consistency::group::observation::Authority;
+use bellwether_consistency::group::position::PositionType;
+use bellwether_consistency::group::{Durability, EpochKind};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Uri, header};
 

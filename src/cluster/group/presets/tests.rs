@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
+use bellwether_consistency::group::observation::{Member, Observation, Role};
+use bellwether_consistency::group::{Epoch, Lineage, Position};
 use bellwether_core::Moment;
-use bellwether_core::group::observation::{Member, Observation, Role};
-use bellwether_core::group::{Epoch, Lineage, Position};
 use http::{HeaderName, StatusCode};
 
 use super::super::question::{MemberAnswer, QuestionContext, Unreadable};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use bellwether_discovery::kubernetes::Pod;
+use bellwether_remote::discovery::kubernetes::Pod;
 
 /// The injection gives this annotation only to pods that leave their rules to the node.
 const CAPTURE_RULES: &str = "bellwether/capture-rules";

@@ -3,7 +3,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use bellwether_discovery::kubernetes::{Entries, Entry, EntryKind};
+use bellwether_remote::discovery::kubernetes::{Entries, Entry, EntryKind};
 use bytes::Bytes;
 use parking_lot::Mutex;
 

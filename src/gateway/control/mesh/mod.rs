@@ -20,7 +20,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use bellwether_discovery::kubernetes::{Entry, EntryKind, Pod};
+use bellwether_remote::discovery::kubernetes::{Entry, EntryKind, Pod};
 use bellwether_translate::Name;
 use bellwether_translate::mesh::{Defaults, Services, SidecarFiles};
 use parking_lot::Mutex;

@@ -5,9 +5,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_discovery::kubernetes::{EntryKind, Pod};
-use bellwether_link::Files;
-use bellwether_link::protocol::{Answer, Issued, MAX_WAIT_SECONDS, Own, Poll};
+use bellwether_remote::discovery::kubernetes::{EntryKind, Pod};
+use bellwether_remote::link::Files;
+use bellwether_remote::link::protocol::{Answer, Issued, MAX_WAIT_SECONDS, Own, Poll};
 use bellwether_translate::{Name, mesh};
 use http::StatusCode;
 use tokio::time::{Instant, timeout, timeout_at};

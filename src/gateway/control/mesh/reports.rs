@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bellwether_discovery::kubernetes::{ServicePort, members};
-use bellwether_link::protocol::{Report, SERVER_NAME};
+use bellwether_remote::discovery::kubernetes::{ServicePort, members};
+use bellwether_remote::link::protocol::{Report, SERVER_NAME};
 use bellwether_translate::Name;
 use bellwether_translate::mesh::INJECTED;
 use futures_util::future::join_all;
@@ -373,7 +373,7 @@ fn problems(report: &Report, roots: Option<u64>) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_discovery::kubernetes::Pod;
+    use bellwether_remote::discovery::kubernetes::Pod;
     use serde_json::json;
 
     use super::*;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_discovery::kubernetes::{Entry, EntryKind, Pod};
+use bellwether_remote::discovery::kubernetes::{Entry, EntryKind, Pod};
 use bellwether_translate::mesh::is_unprotected;
 use bellwether_translate::{Kind, Name};
 use kube::core::ApiResource;

@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bellwether_discovery::kubernetes::{EntryKind, Pod};
-use bellwether_link::traffic::{Addressed, Outbound, TrafficReport};
+use bellwether_remote::discovery::kubernetes::{EntryKind, Pod};
+use bellwether_remote::link::traffic::{Addressed, Outbound, TrafficReport};
 use bellwether_translate::Name;
 use serde::Deserialize;
 

@@ -4,11 +4,11 @@
 use std::pin::pin;
 use std::time::Duration;
 
+use bellwether_consistency::group::Durability;
+use bellwether_consistency::group::fence::WriteOutcome;
+use bellwether_consistency::group::review::Open;
 use bellwether_core::Reason;
 use bellwether_core::blame::Ending;
-use bellwether_core::group::Durability;
-use bellwether_core::group::fence::WriteOutcome;
-use bellwether_core::group::review::Open;
 use bellwether_core::retry::Exposure;
 use bellwether_core::turn::Upload;
 

@@ -21,7 +21,7 @@ use bellwether_message::jwt::BearerToken;
 use bellwether_message::list;
 use bellwether_message::users::BasicLogin;
 use bellwether_route::RequestView;
-use bellwether_snapshot::edge::{AccessRule, TokenKeys};
+use bellwether_snapshot::allow::{AccessRule, TokenKeys};
 use bellwether_snapshot::resolve::refuses;
 use bellwether_snapshot::{Action, Listener, Route, Snapshot};
 

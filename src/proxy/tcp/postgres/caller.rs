@@ -4,7 +4,7 @@ use std::future::pending;
 use std::io;
 use std::time::Duration;
 
-use bellwether_core::group::hold::HoldRefusal;
+use bellwether_consistency::group::hold::HoldRefusal;
 use bellwether_core::status::PostgresTrouble;
 use bellwether_postgres::startup::Startup;
 use bellwether_postgres::{Role, frame};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bellwether_core::group::{ConsistencyLevel, Lineage};
+use bellwether_consistency::group::{ConsistencyLevel, Lineage};
 use bellwether_core::{Moment, Phase, Reason};
 use bellwether_postgres::startup::Startup;
 use bellwether_postgres::{Conditions, Report, Role, Session, Signal, Step};

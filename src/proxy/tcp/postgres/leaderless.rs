@@ -6,8 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::group::{Lineage, Operation, Position};
 use bellwether_core::Moment;
-use bellwether_core::group::{Lineage, Operation, Position};
 
 use super::driver::Driver;
 use crate::Worker;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::group::{
+use bellwether_consistency::group::{
     self, ConsistencyLevel, Coverage, LeaderRouting, Lineage, MemberStatus, Need, Operation, Position,
     RouteTo, RoutingInput, Set,
 };

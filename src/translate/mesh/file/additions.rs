@@ -5,9 +5,9 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
-use bellwether_compile::Workload;
 use bellwether_config::{ConfigReader, Diagnostic, Diagnostics, Severity};
 use bellwether_core::spiffe;
+use bellwether_snapshot::compile::Workload;
 use serde_json::{Value, json};
 
 use crate::check::with_help;
@@ -133,7 +133,7 @@ impl Additions {
             .read_bytes(ROOT_FILE, text.as_bytes())
             .map_err(|found| first_error(&found))?;
         let mut found = document.diagnostics.clone();
-        bellwether_compile::dry_run_as(&document, &Workload::Unknown, &mut found)
+        bellwether_snapshot::compile::dry_run_as(&document, &Workload::Unknown, &mut found)
             .ok_or_else(|| first_error(&found))?;
         self.warnings.extend(problems(&found, Severity::Warning));
         for patterns in document

@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bellwether_config::check::is_label;
-use bellwether_discovery::kubernetes::PortProtocol;
+use bellwether_remote::discovery::kubernetes::PortProtocol;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 
 use self::namespace::{NamespaceRules, ServedPort};

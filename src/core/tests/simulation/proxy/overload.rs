@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bellwether_core::Moment;
-use bellwether_core::fair::{Flow, Shares};
-use bellwether_core::line::{Line, Spot};
 use bellwether_core::overload::{self, AttemptEnd, Protection, Review, Sent, Slot, Source};
+use bellwether_core::queue::fair::{Flow, Shares};
+use bellwether_core::queue::line::{Line, Spot};
 
 use super::{Event, Request, Sim};
 use crate::settings::Settings;

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_discovery::kubernetes::{Entry, EntryKind};
-use bellwether_link::leaders::{GroupReport, KnownLeader, Order, ServiceLeaders};
+use bellwether_remote::discovery::kubernetes::{Entry, EntryKind};
+use bellwether_remote::link::leaders::{GroupReport, KnownLeader, Order, ServiceLeaders};
 use bellwether_translate::mesh::LeaderPolicy;
 use bellwether_translate::{Kind, Name, Objects};
 use serde::Deserialize as _;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_link::leaders::{GroupReport, KnownLeader};
+use bellwether_remote::link::leaders::{GroupReport, KnownLeader};
 use serde::{Deserialize, Serialize};
 
 /// An entry of `status.leaders`. Later versions must read it.

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bellwether_core::group::Set;
+use bellwether_consistency::group::Set;
 use bellwether_core::status::PostgresTrouble;
 use bellwether_core::{Moment, Reason};
 use bellwether_postgres::startup::Startup;

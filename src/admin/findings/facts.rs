@@ -1,0 +1,148 @@
+//! Facts about routes and clusters, from which problems are found.
+
+use std::time::Duration;
+
+use super::silence::Hang;
+use bellwether_consistency::group::GroupPhase;
+use bellwether_core::breaker::BreakerReport;
+use bellwether_core::moment::Moment;
+use bellwether_core::status::{FailureCounts, PRESENT};
+
+/// State of a route, or of a TCP listener, whose connections count as requests.
+#[derive(Debug, Clone, Default)]
+pub struct RouteFacts {
+    /// Name of the route.
+    pub name: String,
+    /// True for a TCP listener, whose name is `listener NAME`.
+    pub is_listener: bool,
+    /// Cluster to which its failures are attributed; none if it does not forward.
+    pub cluster: Option<String>,
+    /// Requests of the last ten seconds.
+    pub requests: u64,
+    /// Failed requests among `requests`.
+    pub failed: u64,
+    /// Kinds of these failures.
+    pub failures: FailureCounts,
+    /// Failures since the previous judgement.
+    pub newly_failed: u64,
+    /// Seconds since the last failure.
+    pub failed_ago: u8,
+    /// Requests since the last second with a failure.
+    pub successes_in_row: u64,
+    /// True if a fallback serves the requests that a breaker refuses.
+    pub has_fallback: bool,
+    /// Breaker that refuses requests because of failures.
+    pub breaker: Option<BreakerFacts>,
+}
+
+impl RouteFacts {
+    /// True if requests fail at present.
+    #[must_use]
+    pub const fn fails(&self) -> bool {
+        self.failed > 0 && self.failed_ago < PRESENT
+    }
+
+    /// Name with its kind.
+    pub(super) fn subject(&self) -> String {
+        match self.is_listener {
+            true => self.name.clone(),
+            false => format!("route {}", self.name),
+        }
+    }
+}
+
+/// State of a circuit breaker that has opened.
+#[derive(Debug, Clone)]
+pub struct BreakerFacts {
+    /// Name of the breaker.
+    pub id: String,
+    /// Present state.
+    pub report: BreakerReport,
+    /// First opening in a row.
+    pub since: Moment,
+    /// Failures of the ten seconds before that opening.
+    pub failures: FailureCounts,
+}
+
+/// State of a cluster.
+#[derive(Debug, Clone, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "facts that are true or not on their own"
+)]
+pub struct ClusterFacts {
+    /// Name of the cluster.
+    pub name: String,
+    /// Number of endpoints, without those that are drained on purpose.
+    pub endpoints: usize,
+    /// Endpoints among them that are out of service, or fail all attempts.
+    pub troubled: Vec<EndpointFacts>,
+    /// True if a TCP listener or a route without a fallback depends on the cluster.
+    pub is_needed: bool,
+    /// True if the latest attempts at some endpoint have succeeded, or only a doubtful health check says that they would not.
+    pub succeeds: bool,
+    /// Requests of all its routes in the last ten seconds.
+    pub requests: u64,
+    /// Requests that wait because of a concurrency limit.
+    pub queued: u32,
+    /// Set if none of its endpoints responds.
+    pub hang: Option<Hang>,
+    /// True if only endpoints of a lower priority work.
+    pub uses_standby: bool,
+    /// True if so few endpoints are available that the panic settings apply.
+    pub is_in_panic: bool,
+    /// Leadership, unless a leader takes writes.
+    pub leader: Option<LeaderFacts>,
+}
+
+/// State of an endpoint that is out of service, or fails all attempts.
+#[derive(Debug, Clone, Default)]
+pub struct EndpointFacts {
+    /// Address of the endpoint.
+    pub address: String,
+    /// Trouble in words that can follow the address: `responds with 503`.
+    pub trouble: String,
+    /// Kind of the trouble.
+    pub kind: TroubleKind,
+    /// True if it hangs.
+    pub hangs: bool,
+    /// True if the failures are old, and no attempt has confirmed or ended them.
+    pub is_unconfirmed: bool,
+    /// Time since which the endpoint is out of service; none if it still gets requests.
+    pub out_since: Option<Moment>,
+    /// Time of the next test request, if one is planned.
+    pub next_test: Option<Moment>,
+    /// Time for which a test request has been due while the cluster had traffic.
+    pub test_due_for: Duration,
+}
+
+/// The kinds of an endpoint's trouble that have advice of their own.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum TroubleKind {
+    /// The TLS handshake fails.
+    Tls,
+    /// Connections are not accepted in time.
+    ConnectsLate,
+    /// It rejects the requests that other endpoints serve.
+    Rejects,
+    /// It closes connections without a response.
+    ClosesUnanswered,
+    /// Any other.
+    #[default]
+    Other,
+}
+
+/// State of a cluster in which no leader takes writes.
+#[derive(Debug, Clone, Default)]
+pub struct LeaderFacts {
+    /// Phase of the group; steady if an operator has paused writes.
+    pub phase: GroupPhase,
+    /// Reason for the phase.
+    pub why: String,
+    /// Writes that wait.
+    pub waiting: u32,
+    /// Longest wait of a write; none if writes do not wait.
+    pub max_wait: Option<Duration>,
+    /// True if a member claims to lead in an epoch that is over.
+    pub has_stale_claim: bool,
+}

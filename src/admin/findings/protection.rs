@@ -1,0 +1,126 @@
+//! Protections that act on their own, each with its effect, the setting that turns it off, and what would happen then.
+//!
+//! They are shown beside the problems, not among them: a slow start after a deployment is nothing to repair.
+
+use bellwether_core::status::words::counted;
+
+/// A protection that acts at present.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Protection {
+    /// Failures have opened a circuit breaker.
+    Breaker,
+    /// So many endpoints are ejected.
+    Ejection(u64),
+    /// Endpoints that are out get requests.
+    Panic,
+    /// So many endpoints get less than their share.
+    SlowStart(u64),
+    /// So many retries were refused.
+    RetryBudget(u64),
+    /// So many requests wait for an endpoint to accept connections again.
+    RestartWait(u64),
+    /// So many requests got no place under a concurrency limit.
+    Queue(u64),
+    /// This percentage of the attempts went to other zones.
+    ZoneSpill(u64),
+    /// The overload level is raised.
+    Overload,
+    /// The process distrusts its own measurements.
+    SelfHealth,
+    /// Overload protection limits the requests to a service.
+    ServiceOverload,
+}
+
+impl Protection {
+    /// Name in the API.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Breaker => "circuit_breaker",
+            Self::Ejection(_) => "ejection",
+            Self::Panic => "panic",
+            Self::SlowStart(_) => "slow_start",
+            Self::RetryBudget(_) => "retry_budget",
+            Self::RestartWait(_) => "restart_wait",
+            Self::Queue(_) => "queue",
+            Self::ZoneSpill(_) => "zone_spill",
+            Self::Overload => "overload",
+            Self::SelfHealth => "self_health",
+            Self::ServiceOverload => "overload_protection",
+        }
+    }
+
+    /// Setting that turns it off.
+    #[must_use]
+    pub const fn off(self) -> &'static str {
+        match self {
+            Self::Breaker => "circuit_breaker: off",
+            Self::Ejection(_) => "outlier_detection: off",
+            Self::Panic => "panic: off",
+            Self::SlowStart(_) => "slow_start: off",
+            Self::RetryBudget(_) => "retry_budget: off",
+            Self::RestartWait(_) => "limits.max_queue: 0",
+            Self::Queue(_) => "limits.max_in_flight: off",
+            Self::ZoneSpill(_) => "load_balancing.zone_aware: false",
+            Self::Overload => "runtime.overload: off",
+            Self::SelfHealth => "runtime.self_health: off",
+            Self::ServiceOverload => "overload_protection: off",
+        }
+    }
+
+    /// What would happen with the setting `off`, in a sentence. A setting is never shown without this, because a protection that
+    /// acts may be all that keeps the service up.
+    #[must_use]
+    pub fn without(self, off: &str) -> String {
+        let effect = match self {
+            Self::Breaker => "these requests would go to the failing service",
+            Self::Ejection(_) => {
+                "ejected endpoints would get requests again, although they may still fail them"
+            }
+            Self::Panic => "these requests would be refused with 503",
+            Self::SlowStart(_) => "new and recovered endpoints would get their full share at once",
+            Self::RetryBudget(_) => "these retries would add to the load of the failing service",
+            Self::RestartWait(_) => "these requests would fail at once",
+            Self::Queue(_) => "the service would get these requests too, which may overload it",
+            Self::ZoneSpill(_) => "requests would be spread evenly over all zones",
+            Self::Overload => "the proxy could run out of memory or file descriptors, and fail all requests",
+            Self::SelfHealth => "the proxy could eject healthy endpoints for its own slowness",
+            Self::ServiceOverload => {
+                "the service would get all requests, which may make all of its responses too late"
+            }
+        };
+        format!("With `{off}`, {effect}.")
+    }
+
+    /// Its effect, in a sentence.
+    #[must_use]
+    pub fn does(self) -> String {
+        match self {
+            Self::ServiceOverload => "Overload protection is limiting the number of concurrent requests.".to_owned(),
+            Self::Breaker => "The circuit breaker is refusing requests until its probe requests succeed.".to_owned(),
+            Self::Ejection(count) => format!("Outlier detection has ejected {}.", counted(count, "endpoint")),
+            Self::Panic => "Panic mode is sending requests to unhealthy endpoints.".to_owned(),
+            Self::SlowStart(count) => {
+                format!("Slow start is gradually increasing the traffic to {}.", counted(count, "endpoint"))
+            }
+            Self::RetryBudget(count) => format!(
+                "The retry budget was exhausted, which left {} without a retry in the last 10 s.",
+                counted(count, "request")
+            ),
+            Self::RestartWait(count) => {
+                format!("The proxy is holding {} until an endpoint accepts connections again.", counted(count, "request"))
+            }
+            Self::Queue(count) => format!(
+                "A concurrency limit refused {} in the last 10 s.",
+                counted(count, "request")
+            ),
+            Self::ZoneSpill(percent) => {
+                format!("Zone-aware routing is sending {percent} % of the requests to other zones.")
+            }
+            Self::Overload => "Overload protection is shedding load.".to_owned(),
+            Self::SelfHealth => {
+                "The proxy suspects that it is unhealthy itself, so it is slower to remove endpoints from rotation.".to_owned()
+            }
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! The link between the claims that a group has heard and the [rules of succession](crate::group::succession).
+
+use std::sync::Arc;
+
+use super::{Claim, Effect, GroupEvent, GroupSettings, GroupState, LeaderFinding, Regression, resolve};
+use crate::group::succession::{DatabaseFacts, Rule, Standing, Verdict};
+use crate::group::{Authority, EpochKind, Member, Observation, Set};
+use bellwether_core::moment::Moment;
+
+impl GroupState {
+    /// Like [`GroupEvent::Observed`], for the probes of databases. It decides once, after all of them.
+    pub fn observe_databases(
+        &mut self,
+        settings: &GroupSettings,
+        reports: Vec<(Observation, DatabaseFacts)>,
+        now: Moment,
+    ) -> Vec<Effect> {
+        let mut effects = Vec::new();
+        self.expect_cluster(settings);
+        for (said, facts) in reports {
+            self.observe(settings, said, Some(facts), &mut effects);
+        }
+        effects.extend(self.step(settings, GroupEvent::Tick, now));
+        effects
+    }
+
+    /// What the proxy has seen a member do.
+    #[must_use]
+    pub fn standing(&self, member: Member) -> Standing {
+        self.succession.standing(member)
+    }
+
+    /// Tells whether the configuration lists exactly one server, which is then followed whatever it reports.
+    pub fn set_lists_one_server(&mut self, lists_one: bool) {
+        self.succession.set_lists_one_server(lists_one);
+    }
+
+    /// Turns a rule off, for the controls of the model checker.
+    pub const fn omit(&mut self, rule: Rule) {
+        self.succession.omitted = Some(rule);
+    }
+
+    pub(super) fn expect_cluster(&mut self, settings: &GroupSettings) {
+        if self.cluster_id.is_none() {
+            self.cluster_id.clone_from(&settings.cluster_id);
+        }
+    }
+
+    /// True if a claim shows that something has chosen this member. A new timeline does not, because any server that leaves
+    /// recovery begins one.
+    pub(super) fn is_vouched_for(&self, said: &Observation) -> bool {
+        let known = &self.members[said.member.index()];
+        !said.is_own()
+            || said.authority > Authority::SelfClaim
+            || said.epoch.is_some_and(|epoch| epoch.kind != EpochKind::Timeline)
+            || known.is_managed
+            || known.named.is_some()
+    }
+
+    /// Decides between claims of equal authority, of which there is at least one.
+    pub(super) fn choose(
+        &mut self,
+        settings: &GroupSettings,
+        claims: &[Claim],
+        now: Moment,
+    ) -> LeaderFinding {
+        if claims.iter().any(|claim| claim.is_vouched_for) {
+            return self.follow_manager(settings, claims);
+        }
+        let claimants: Set = claims.iter().map(|claim| claim.member).collect();
+        let incumbent = self.leader.map(|leader| leader.member);
+        let claim_of = |member| {
+            let own = claims.iter().filter(|claim| claim.member == member);
+            own.max_by_key(|claim| claim.until).copied()
+        };
+        match self
+            .succession
+            .choose(&claimants, (settings.on_conflict, incumbent), now)
+        {
+            Verdict::Member(member) => claim_of(member).map_or(LeaderFinding::Nobody, LeaderFinding::Claim),
+            Verdict::Pending(member) => {
+                claim_of(member).map_or(LeaderFinding::Nobody, LeaderFinding::Pending)
+            }
+            Verdict::Conflict => LeaderFinding::Conflict,
+            Verdict::Nobody => LeaderFinding::Nobody,
+        }
+    }
+
+    fn follow_manager(&self, settings: &GroupSettings, claims: &[Claim]) -> LeaderFinding {
+        let finding = resolve(settings.on_conflict, self.leader, claims);
+        if !matches!(finding, LeaderFinding::Conflict) {
+            return finding;
+        }
+        let is_current = |claim: &Claim| {
+            !claim.source.is_own() || !self.succession.is_overtaken(claim.member, claim.epoch.is_some())
+        };
+        let current: Vec<Claim> = claims.iter().copied().filter(is_current).collect();
+        resolve(settings.on_conflict, self.leader, &current)
+    }
+
+    /// Gives up a remembered epoch or cluster ID that stands against a primary which nothing else disputes.
+    pub(super) fn yield_to_members(
+        &mut self,
+        settings: &GroupSettings,
+        now: Moment,
+        effects: &mut Vec<Effect>,
+    ) {
+        let learned = self.learned.iter().filter(|(kind, _)| *kind != EpochKind::Proxy);
+        let known_since = learned.map(|(_, at)| *at).max().unwrap_or(Moment::ZERO);
+        let Some(member) = self.succession.undisputed(known_since, now) else {
+            return;
+        };
+        let known = &self.members[member.index()];
+        let claims = || {
+            let holds = |said: &&Observation| said.is_claim() && now < said.usable_until();
+            known.said.iter().filter(holds)
+        };
+        let is_named = claims().any(|said| said.authority == Authority::Registry);
+        let is_forbidden = known.foreign && settings.cluster_id.is_some();
+        if !claims().any(Observation::is_own) || (settings.registry && !is_named) || is_forbidden {
+            return;
+        }
+        let other_cluster = claims().find_map(|said| {
+            let (was, is) = self.cluster_id.as_ref().zip(said.cluster_id.as_ref())?;
+            (was != is).then(|| Regression::Cluster {
+                was: Arc::clone(was),
+                is: Arc::clone(is),
+            })
+        });
+        let lower_epoch = self.high.iter().find_map(|&highest| {
+            let counted = claims().filter_map(|said| Some((said.epoch?, said.sent_at)));
+            let (confirmed, asked_at) = (counted.filter(|(epoch, _)| epoch.kind == highest.kind))
+                .max_by_key(|(epoch, _)| (epoch.term, epoch.tie))?;
+            (confirmed < highest && known_since < asked_at)
+                .then_some(Regression::Epoch { highest, confirmed })
+        });
+        if let Some(regression) = other_cluster.or(lower_epoch) {
+            self.fence = Some((regression, now));
+        }
+        if self.fence.is_some() {
+            self.accept_in_place(settings, member, now, effects);
+        }
+    }
+
+    /// The leader, if a registry has only gone back to a lower number for it. It had the highest epoch and has kept running, so
+    /// no other server can have later writes.
+    pub(super) fn renumbered_leader(&self, regression: &Regression, now: Moment) -> Option<Member> {
+        let leader = self.leader?;
+        let said = &self.members[leader.member.index()].said;
+        let claims = || (said.iter()).filter(|said| said.is_claim() && now < said.usable_until());
+        let Regression::Epoch { highest, confirmed } = regression else {
+            return None;
+        };
+        (leader.epoch == *highest
+            && self.standing(leader.member) == Standing::Leader
+            && claims().any(Observation::is_own)
+            && claims().any(|said| said.authority == Authority::Registry && said.epoch == Some(*confirmed)))
+        .then_some(leader.member)
+    }
+
+    /// Accepts a member. If it is the leader, whose manager has merely been redeployed, it keeps its connections.
+    pub(super) fn accept_in_place(
+        &mut self,
+        settings: &GroupSettings,
+        member: Member,
+        now: Moment,
+        effects: &mut Vec<Effect>,
+    ) {
+        let stays = self.leader.filter(|leader| leader.member == member);
+        self.accept_member(settings, member, now, effects);
+        self.leader = stays;
+    }
+
+    /// Without a manager, the first leader decides which cluster the group follows.
+    pub(super) fn take_identity_of(&mut self, member: Member) {
+        if self.cluster_id.is_none() {
+            self.cluster_id = self.members[member.index()].cluster_id().cloned();
+            self.unsaved |= self.cluster_id.is_some();
+        }
+    }
+}
