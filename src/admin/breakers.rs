@@ -119,13 +119,13 @@ fn view(
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct InTheWay {
     /// Name of the breaker, as in `GET /api/v1/breakers`.
-    pub id: String,
+    pub(crate) id: String,
     /// State of the breaker.
-    pub state: String,
+    pub(crate) state: String,
     /// True if the breaker refuses most requests.
-    pub refuses: bool,
+    pub(crate) refuses: bool,
     /// Reason for the state, and its duration so far.
-    pub why: String,
+    pub(crate) why: String,
 }
 
 /// Current effect of a breaker on a request; none if the breaker lets all requests pass.

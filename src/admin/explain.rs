@@ -152,35 +152,35 @@ pub struct Explanation {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct MatchedRoute {
     /// Name of the route.
-    pub name: String,
+    pub(crate) name: String,
     /// Position in the configuration.
-    pub origin: String,
+    pub(crate) origin: String,
     /// Action of the route.
-    pub action: ActionView,
+    pub(crate) action: ActionView,
     /// Time limit in seconds, from the request to the response headers.
-    pub timeout_seconds: Option<f64>,
+    pub(crate) timeout_seconds: Option<f64>,
     /// Number of attempts after the first.
-    pub retries: u32,
+    pub(crate) retries: u32,
 }
 
 /// A route before the matching one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Skipped {
     /// Name of the route.
-    pub route: String,
+    pub(crate) route: String,
     /// First condition that failed.
-    pub why: String,
+    pub(crate) why: String,
 }
 
 /// A route that almost matched.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Near {
     /// Name of the route.
-    pub route: String,
+    pub(crate) route: String,
     /// Position in the configuration.
-    pub origin: String,
+    pub(crate) origin: String,
     /// All conditions that failed.
-    pub failing: Vec<String>,
+    pub(crate) failing: Vec<String>,
 }
 
 /// An endpoint to which the request could go.

@@ -15,9 +15,9 @@ use bellwether_snapshot::{Route, Snapshot};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EdgeNote {
     /// Short name of the setting.
-    pub setting: String,
+    pub(crate) setting: String,
     /// Effect on the request.
-    pub effect: String,
+    pub(crate) effect: String,
 }
 
 /// Describes the edge settings of a route.

@@ -8,13 +8,13 @@ use bellwether_store::plan::TransactionPlan;
 
 /// One course that a transaction can take.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct TransactionCase {
+pub(crate) struct TransactionCase {
     /// Assumption, such as `payment refuses`.
-    pub when: String,
+    pub(crate) when: String,
     /// Requests in their order, as `STEP.VERB`.
-    pub requests: Vec<String>,
+    pub(crate) requests: Vec<String>,
     /// Final state, with the steps whose effects stay.
-    pub end: String,
+    pub(crate) end: String,
 }
 
 /// Runs the state machine without a failure, and with each failure of each `do`.

@@ -298,7 +298,7 @@ struct RouteView<'a> {
 /// Action of a route.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "snake_case")]
-pub enum ActionView {
+pub(crate) enum ActionView {
     /// Forwards the request to one of these clusters.
     Forward {
         /// Clusters with their shares.
@@ -330,11 +330,11 @@ pub enum ActionView {
 
 /// Share of a route's requests that a cluster gets.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct ClusterShare {
+pub(crate) struct ClusterShare {
     /// Name of the cluster.
-    pub cluster: String,
+    pub(crate) cluster: String,
     /// Share, from 0.0 to 1.0.
-    pub share: f64,
+    pub(crate) share: f64,
 }
 
 impl ClusterShare {
@@ -356,11 +356,11 @@ impl ClusterShare {
 
 /// Share of a route's requests that get a status.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct StatusShare {
+pub(crate) struct StatusShare {
     /// Status of the response.
-    pub status: u16,
+    pub(crate) status: u16,
     /// Share, from 0.0 to 1.0.
-    pub share: f64,
+    pub(crate) share: f64,
 }
 
 impl ActionView {

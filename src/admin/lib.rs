@@ -78,15 +78,13 @@ pub use explain::{
 };
 pub use explain::{Unresolved, explain_with};
 pub use fleet::{FleetRedisView, FleetView};
-pub use forecast::TransactionCase;
-pub use inspect::{ActionView, ClusterShare};
 pub use leader_orders::LeaderOrders;
 pub use leaders::{GroupMemberView, GroupView, Leaders, epoch_number};
 pub use order_gate::{OrderGate, OrdersRefused};
-pub use placement::{MemberState, Placement};
+pub use placement::Placement;
 pub use postgres::explain_statement;
 pub use readiness::{Awaited, Readiness};
-pub use security::{AdminToken, Security};
+pub use security::Security;
 pub use serve::serve;
 pub use sessions::{follow_predecessor, obey_successor};
 pub use status::board::StatusBoard;

@@ -28,42 +28,42 @@ use bellwether_snapshot::Route;
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Placement {
     /// The cluster.
-    pub cluster: String,
+    pub(crate) cluster: String,
     /// `read` or `write`.
-    pub operation: String,
+    pub(crate) operation: String,
     /// Rule that decided that.
-    pub because: String,
+    pub(crate) because: String,
     /// Consistency that the route promises to reads.
-    pub consistency: String,
+    pub(crate) consistency: String,
     /// Phase of leadership; absent if no proxy was asked.
-    pub phase: Option<String>,
+    pub(crate) phase: Option<String>,
     /// The endpoints it may go to now.
-    pub asked: Vec<String>,
+    pub(crate) asked: Vec<String>,
     /// Reason why these keep the promise, or why there is none.
-    pub why: String,
+    pub(crate) why: String,
     /// Result if there were no leader.
-    pub without_leader: String,
+    pub(crate) without_leader: String,
     /// State of each member.
-    pub members: Vec<MemberState>,
+    pub(crate) members: Vec<MemberState>,
 }
 
 /// State of one member.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-pub struct MemberState {
+pub(crate) struct MemberState {
     /// The address of its endpoint.
-    pub address: String,
+    pub(crate) address: String,
     /// Role, in the member's own words.
-    pub role: String,
+    pub(crate) role: String,
     /// True if the member claims to lead and the claim is not accepted.
-    pub mistaken: bool,
+    pub(crate) mistaken: bool,
     /// The epoch it names.
-    pub epoch: Option<String>,
+    pub(crate) epoch: Option<String>,
     /// Position.
-    pub position: Option<String>,
+    pub(crate) position: Option<String>,
     /// Largest possible age of its data.
-    pub staleness_seconds: Option<f64>,
+    pub(crate) staleness_seconds: Option<f64>,
     /// Time since its last answer.
-    pub heard_seconds: Option<f64>,
+    pub(crate) heard_seconds: Option<f64>,
 }
 
 /// Classifies a request by the rules of its route; none if it is refused for that.

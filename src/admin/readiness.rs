@@ -110,7 +110,7 @@ impl Readiness {
     }
 
     /// True if this port of the application was closed at its last test.
-    pub fn is_port_closed(&self, port: u16) -> bool {
+    pub(crate) fn is_port_closed(&self, port: u16) -> bool {
         let state = self.inner.lock();
         let condition = port_condition(port);
         state.waiting.contains_key(&condition) || state.noted.contains_key(&condition)
@@ -129,7 +129,7 @@ impl Readiness {
     }
 
     /// True from the moment at which the application may start, in a proxy that has run for `uptime`.
-    pub fn has_started(&self, uptime: Duration) -> bool {
+    pub(crate) fn has_started(&self, uptime: Duration) -> bool {
         let mut state = self.inner.lock();
         state.has_started |= state.required == 0 && (state.wanted == 0 || uptime >= START_PATIENCE);
         state.has_started
@@ -160,7 +160,7 @@ impl Readiness {
     }
 
     /// Missing conditions. Can be empty while the proxy drains.
-    pub fn missing(&self) -> Vec<String> {
+    pub(crate) fn missing(&self) -> Vec<String> {
         self.inner.lock().waiting.keys().cloned().collect()
     }
 }

@@ -17,28 +17,28 @@ use bellwether_snapshot::compile::AdminSettings;
 #[derive(Debug, Clone, Default)]
 pub struct Security {
     /// True if nothing may be changed, even with a token.
-    pub read_only: bool,
+    pub(crate) read_only: bool,
     /// True if the web page is served.
-    pub dashboard: bool,
+    pub(crate) dashboard: bool,
     /// Token that allows all requests.
-    pub bearer_token: Option<AdminToken>,
+    pub(crate) bearer_token: Option<AdminToken>,
     /// Token that allows reading.
-    pub viewer_token: Option<AdminToken>,
+    pub(crate) viewer_token: Option<AdminToken>,
     /// Token that allows sending heartbeats, and nothing else.
-    pub heartbeat_token: Option<AdminToken>,
+    pub(crate) heartbeat_token: Option<AdminToken>,
     /// Accepted host names in addition to `localhost` and the address itself: the host of `admin.address`, if it is a name.
-    pub hosts: Vec<String>,
+    pub(crate) hosts: Vec<String>,
     /// TLS with its rules for clients; none for plain text.
-    pub tls: Option<Arc<ServerTls>>,
+    pub(crate) tls: Option<Arc<ServerTls>>,
 }
 
 /// A secret token, which is never shown.
 #[derive(Clone)]
-pub struct AdminToken(Box<[u8]>);
+pub(crate) struct AdminToken(Box<[u8]>);
 
 impl AdminToken {
     /// Creates a token; none if the text is blank.
-    pub fn new(secret: &str) -> Option<Self> {
+    pub(crate) fn new(secret: &str) -> Option<Self> {
         Some(Self::written(secret)).filter(|token| !token.0.is_empty())
     }
 

@@ -20,6 +20,7 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::security::AdminToken;
 use super::*;
 use bellwether_net::SocketAddress;
 use bellwether_net::tcp::{BoundSocket, ConnectOptions, ListenOptions, WorkerListener, listen, listen_unix};

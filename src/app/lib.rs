@@ -200,14 +200,6 @@ struct OpenedResources {
     operators: Operators,
 }
 
-/// Starts the proxy. Must be called on the control runtime.
-///
-/// # Errors
-/// The configuration has errors, or the machine does not provide a resource.
-pub async fn start(options: StartOptions) -> Result<RunningProxy, NotStarted> {
-    Box::pin(start_linked(options, None)).await
-}
-
 /// Starts a proxy that may be a sidecar with a controller.
 ///
 /// # Errors

@@ -17,15 +17,15 @@ use bellwether_snapshot::{Direction, Listener};
 
 /// Sockets of one listener.
 #[derive(Debug)]
-pub struct ListenerSockets {
+pub(crate) struct ListenerSockets {
     /// Number of its connections, over all workers.
-    pub shared: Arc<ListenerCounts>,
+    pub(crate) shared: Arc<ListenerCounts>,
     /// Current settings of the listener.
-    pub listener: Arc<Listener>,
+    pub(crate) listener: Arc<Listener>,
     /// Actual address, with the port that the kernel chose if none is configured.
-    pub local: SocketAddress,
+    pub(crate) local: SocketAddress,
     /// Duplicates of the sockets, for a handover.
-    pub copies: Vec<BoundSocket>,
+    pub(crate) copies: Vec<BoundSocket>,
 }
 
 /// All listening sockets of the process.
@@ -39,28 +39,28 @@ pub struct Sockets {
     /// UDP sockets of the listeners with HTTP/3.
     pub(super) quic: QuicListeners,
     /// Sockets from a previous process that are not in use yet.
-    pub inherited: Option<Inherited>,
+    pub(crate) inherited: Option<Inherited>,
     /// Sockets from systemd that are not in use yet.
-    pub activated: Option<Activated>,
+    pub(crate) activated: Option<Activated>,
 }
 
 /// New sockets of a listener.
 #[derive(Debug)]
-pub struct Fresh {
+pub(crate) struct Fresh {
     /// Key of the sockets.
-    pub key: Arc<str>,
+    pub(crate) key: Arc<str>,
     /// Listener to which the sockets belong.
-    pub listener: Arc<Listener>,
+    pub(crate) listener: Arc<Listener>,
     /// Number of its connections, over all workers.
-    pub shared: Arc<ListenerCounts>,
+    pub(crate) shared: Arc<ListenerCounts>,
     /// Sockets of each worker.
-    pub sockets: Vec<Vec<BoundSocket>>,
+    pub(crate) sockets: Vec<Vec<BoundSocket>>,
     local: SocketAddress,
     copies: Vec<BoundSocket>,
 }
 
 /// Key of a listener's sockets: its address, and also its name if the kernel chooses the port.
-pub fn key(listener: &Listener) -> Arc<str> {
+pub(crate) fn key(listener: &Listener) -> Arc<str> {
     match &listener.address {
         Address::Tcp { port: 0, .. } => format!("{}@{}", listener.address, listener.name).into(),
         address => address.to_string().into(),
@@ -89,7 +89,7 @@ impl Sockets {
     ///
     /// # Errors
     /// The error of the kernel.
-    pub fn bind(&mut self, listener: &Arc<Listener>, workers: usize) -> io::Result<Option<Fresh>> {
+    pub(crate) fn bind(&mut self, listener: &Arc<Listener>, workers: usize) -> io::Result<Option<Fresh>> {
         let key = key(listener);
         if self.open.contains_key(&key) {
             return Ok(None);
@@ -146,7 +146,7 @@ impl Sockets {
     ///
     /// # Errors
     /// The error of the kernel.
-    pub fn operators(&mut self, role: &str, address: &Address) -> io::Result<tcp::WorkerListener> {
+    pub(crate) fn operators(&mut self, role: &str, address: &Address) -> io::Result<tcp::WorkerListener> {
         tcp::WorkerListener::new(self.single(role, address)?, tcp::ConnectOptions::default())
     }
 
@@ -185,14 +185,14 @@ impl Sockets {
     }
 
     /// All sockets with their keys, for a handover.
-    pub fn copies(&self) -> impl Iterator<Item = (&str, &BoundSocket)> {
+    pub(crate) fn copies(&self) -> impl Iterator<Item = (&str, &BoundSocket)> {
         let listeners = self.open.iter();
         let listeners = listeners.flat_map(|(key, open)| open.copies.iter().map(move |copy| (&**key, copy)));
         listeners.chain(self.operators.iter().map(|(key, copy)| (key.as_str(), copy)))
     }
 
     /// Stores new sockets as open.
-    pub fn keep(&mut self, fresh: &mut Fresh) {
+    pub(crate) fn keep(&mut self, fresh: &mut Fresh) {
         let open = ListenerSockets {
             shared: Arc::clone(&fresh.shared),
             listener: Arc::clone(&fresh.listener),
@@ -203,7 +203,7 @@ impl Sockets {
     }
 
     /// Updates the settings of the listeners, and returns the keys of sockets that no listener uses any more.
-    pub fn reconcile(&mut self, listeners: &[Arc<Listener>]) -> Vec<Arc<str>> {
+    pub(crate) fn reconcile(&mut self, listeners: &[Arc<Listener>]) -> Vec<Arc<str>> {
         let wanted: HashMap<Arc<str>, &Arc<Listener>> = listeners
             .iter()
             .map(|listener| (key(listener), listener))
@@ -227,7 +227,7 @@ impl Sockets {
     }
 
     /// Number of connections of all listeners with these directions, including removed listeners.
-    pub fn connections(&self, directions: &[Direction]) -> u32 {
+    pub(crate) fn connections(&self, directions: &[Direction]) -> u32 {
         let open = self
             .open
             .values()
@@ -241,17 +241,17 @@ impl Sockets {
     }
 
     /// All open sockets, by key.
-    pub fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &ListenerSockets)> {
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (&Arc<str>, &ListenerSockets)> {
         self.open.iter()
     }
 
     /// Sockets of the listener with this name.
-    pub fn of(&self, name: &str) -> Option<&ListenerSockets> {
+    pub(crate) fn of(&self, name: &str) -> Option<&ListenerSockets> {
         self.open.values().find(|open| &*open.listener.name == name)
     }
 
     /// Closes the duplicates, so that the sockets close when the workers stop accepting.
-    pub fn release(&mut self, key: &str) {
+    pub(crate) fn release(&mut self, key: &str) {
         if let Some(open) = self.open.get_mut(key) {
             open.copies.clear();
         }

@@ -77,7 +77,7 @@ pub struct Supervisor {
     pub(super) log: Arc<AccessLog>,
     pub(super) spans: SpanExportTask,
     /// Ends the admin listeners when cancelled.
-    pub operators: CancellationToken,
+    pub(crate) operators: CancellationToken,
     /// Tasks of the admin listeners, which end when their last responses are sent.
     pub(super) serving_operators: Vec<JoinHandle<()>>,
     pub(super) resolver: Arc<discovery::dns::Resolver>,

@@ -28,7 +28,7 @@ use bellwether_net::tcp::BoundSocket;
 ///
 /// # Errors
 /// The notification could not be sent. This applies to all notifications of this module.
-pub fn ready(status: &str) -> io::Result<()> {
+pub(crate) fn ready(status: &str) -> io::Result<()> {
     notify(&[NotifyState::Ready, NotifyState::Status(&one_line(status))])
 }
 
@@ -36,7 +36,7 @@ pub fn ready(status: &str) -> io::Result<()> {
 ///
 /// # Errors
 /// As [`ready`].
-pub fn reloading() -> io::Result<()> {
+pub(crate) fn reloading() -> io::Result<()> {
     // systemd 253 and newer requires the time, to distinguish this reload from the previous one.
     notify(&[NotifyState::Reloading, NotifyState::monotonic_usec_now()?])
 }
@@ -45,7 +45,7 @@ pub fn reloading() -> io::Result<()> {
 ///
 /// # Errors
 /// As [`ready`].
-pub fn stopping(status: &str) -> io::Result<()> {
+pub(crate) fn stopping(status: &str) -> io::Result<()> {
     notify(&[NotifyState::Stopping, NotifyState::Status(&one_line(status))])
 }
 
@@ -53,7 +53,7 @@ pub fn stopping(status: &str) -> io::Result<()> {
 ///
 /// # Errors
 /// As [`ready`].
-pub fn status(status: &str) -> io::Result<()> {
+pub(crate) fn status(status: &str) -> io::Result<()> {
     notify(&[NotifyState::Status(&one_line(status))])
 }
 
@@ -61,7 +61,7 @@ pub fn status(status: &str) -> io::Result<()> {
 ///
 /// # Errors
 /// As [`ready`].
-pub fn main_pid(pid: u32) -> io::Result<()> {
+pub(crate) fn main_pid(pid: u32) -> io::Result<()> {
     notify(&[NotifyState::MainPid(pid)])
 }
 
@@ -69,13 +69,13 @@ pub fn main_pid(pid: u32) -> io::Result<()> {
 ///
 /// # Errors
 /// As [`ready`].
-pub fn watchdog() -> io::Result<()> {
+pub(crate) fn watchdog() -> io::Result<()> {
     notify(&[NotifyState::Watchdog])
 }
 
 /// Interval for [`watchdog`]: half of the time after which systemd takes action, as `sd_watchdog_enabled(3)` recommends.
 /// None without a watchdog.
-pub fn watchdog_interval() -> Option<Duration> {
+pub(crate) fn watchdog_interval() -> Option<Duration> {
     let limit = sd_notify::watchdog_enabled().filter(|limit| !limit.is_zero());
     limit.map(|limit| (limit / 2).max(Duration::from_millis(1)))
 }
@@ -153,7 +153,7 @@ impl Activated {
     ///
     /// A matching name has priority over the address, because it was set for this purpose. Usually there is one socket
     /// and several workers; [`super::upgrade::distribute`] shares it.
-    pub fn take(&mut self, name: &str, address: &SocketAddress) -> Option<Vec<BoundSocket>> {
+    pub(crate) fn take(&mut self, name: &str, address: &SocketAddress) -> Option<Vec<BoundSocket>> {
         let by_name = |socket: &mut Socket| socket.name.as_deref() == Some(name);
         let by_address = |socket: &mut Socket| socket.address == *address;
         let mut taken: Vec<BoundSocket> = self.sockets.extract_if(.., by_name).map(|s| s.bound).collect();
@@ -164,7 +164,7 @@ impl Activated {
     }
 
     /// Sockets that no listener uses, for a warning: connections to them are refused or hang.
-    pub fn left(&self) -> impl Iterator<Item = &SocketAddress> {
+    pub(crate) fn left(&self) -> impl Iterator<Item = &SocketAddress> {
         self.sockets.iter().map(|socket| &socket.address)
     }
 }

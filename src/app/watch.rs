@@ -26,11 +26,11 @@ use super::file_events::FileEvents;
 
 /// Time settings of a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct WatchOptions {
+pub(crate) struct WatchOptions {
     /// Time for which the content must stay the same.
-    pub settle: Duration,
+    pub(crate) settle: Duration,
     /// Longest time between two checks.
-    pub rescan: Duration,
+    pub(crate) rescan: Duration,
 }
 
 impl Default for WatchOptions {
@@ -43,11 +43,11 @@ impl Default for WatchOptions {
 }
 
 /// Sets of files with new content, one per change. For a slow receiver, several changes are merged.
-pub type FileChanges = mpsc::Receiver<BTreeSet<PathBuf>>;
+pub(crate) type FileChanges = mpsc::Receiver<BTreeSet<PathBuf>>;
 
 /// File watcher. Dropping it ends the watch.
 #[derive(Debug)]
-pub struct FileWatch {
+pub(crate) struct FileWatch {
     events: FileEvents,
     files: WatchedFiles,
     options: WatchOptions,
@@ -58,7 +58,7 @@ pub struct FileWatch {
 impl FileWatch {
     /// Starts to watch. Later changes are compared with the current content of the files, so the caller must read them
     /// *after* this call to miss no change. Blocks while the files are read.
-    pub fn new(paths: impl IntoIterator<Item = PathBuf>, options: WatchOptions) -> Self {
+    pub(crate) fn new(paths: impl IntoIterator<Item = PathBuf>, options: WatchOptions) -> Self {
         let paths: BTreeSet<PathBuf> = paths.into_iter().collect();
         let mut events = FileEvents::default();
         events.follow(&paths);
@@ -73,20 +73,23 @@ impl FileWatch {
 
     /// Makes an exception for files that mean something when they are empty, such as the body of a response.
     #[must_use]
-    pub fn reporting_empty(mut self, paths: &[PathBuf]) -> Self {
+    pub(crate) fn reporting_empty(mut self, paths: &[PathBuf]) -> Self {
         self.files.said.mark_empty(paths);
         self.files.may_be_empty = paths.to_vec();
         self
     }
 
     /// Reports all files as soon as they are complete, for a caller that has missed a change.
-    pub fn report_all(&mut self) {
+    pub(crate) fn report_all(&mut self) {
         self.files.said.0.values_mut().for_each(|print| *print = None);
         self.is_due = true;
     }
 
     /// Reports changes until cancelled, or until the receiver is dropped. To be run on the control runtime.
-    pub fn run(self, cancel: CancellationToken) -> (FileChanges, impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn run(
+        self,
+        cancel: CancellationToken,
+    ) -> (FileChanges, impl Future<Output = ()> + Send + 'static) {
         let (changes, receiver) = mpsc::channel(1);
         let work = async move {
             tokio::select! {

@@ -39,7 +39,7 @@ use bellwether_wire::{Drain, Toolbox};
 
 /// An order to a worker.
 #[derive(Debug)]
-pub enum WorkerOrder {
+pub(crate) enum WorkerOrder {
     /// Accept connections of a listener from these sockets.
     Listen {
         /// Key of the listening sockets.
@@ -130,35 +130,35 @@ pub enum WorkerOrder {
 
 /// Objects that a worker shares with the rest of the process.
 #[derive(Debug, Clone)]
-pub struct Parts {
+pub(crate) struct Parts {
     /// Current snapshot.
-    pub cell: Arc<Cell>,
+    pub(crate) cell: Arc<Cell>,
     /// The clock of the process.
-    pub clock: Clock,
+    pub(crate) clock: Clock,
     /// Events about changes of state.
-    pub events: Arc<Events>,
+    pub(crate) events: Arc<Events>,
     /// Access log.
-    pub log: Arc<AccessLog>,
+    pub(crate) log: Arc<AccessLog>,
     /// Metrics of the process.
-    pub metrics: Arc<ProcessMetrics>,
+    pub(crate) metrics: Arc<ProcessMetrics>,
     /// Number of connections of each worker.
-    pub load: Arc<ConnectionCounts>,
+    pub(crate) load: Arc<ConnectionCounts>,
     /// Health measurements of the process.
-    pub vitals: Arc<Vitals>,
+    pub(crate) vitals: Arc<Vitals>,
     /// Overload level of the process.
-    pub overload: Arc<Overload>,
+    pub(crate) overload: Arc<Overload>,
 }
 
 /// Access to a worker from other threads.
 #[derive(Debug)]
-pub struct Handle {
+pub(crate) struct Handle {
     orders: mpsc::UnboundedSender<WorkerOrder>,
     thread: thread::JoinHandle<()>,
 }
 
 impl Handle {
     /// Sends an order. A worker that has ended ignores it.
-    pub fn send(&self, order: WorkerOrder) {
+    pub(crate) fn send(&self, order: WorkerOrder) {
         drop(self.orders.send(order));
     }
 
@@ -172,11 +172,6 @@ impl Handle {
         let (done, _) = oneshot::channel();
         self.send(WorkerOrder::Stop { done });
         bellwether_telemetry::threads::detach(self.thread);
-    }
-
-    /// True if the thread has ended.
-    pub fn is_finished(&self) -> bool {
-        self.thread.is_finished()
     }
 }
 
@@ -193,7 +188,7 @@ const CUT_OFF: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// The system cannot create a thread or a runtime.
-pub fn start(count: usize, parts: &Parts, rng: &mut Prng) -> io::Result<Vec<Handle>> {
+pub(crate) fn start(count: usize, parts: &Parts, rng: &mut Prng) -> io::Result<Vec<Handle>> {
     let (senders, receivers): (Vec<_>, Vec<_>) = (0..count).map(|_| mpsc::unbounded_channel()).unzip();
     receivers
         .into_iter()

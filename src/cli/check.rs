@@ -17,7 +17,7 @@ const SEARCHED: [&str; 2] = ["./bellwether.yaml", "/etc/bellwether/bellwether.ya
 
 /// Checks a configuration.
 #[derive(Debug, Args)]
-pub struct CheckArgs {
+pub(crate) struct CheckArgs {
     /// Configuration file; `-` reads standard input
     #[arg(short, long, env = "BELLWETHER_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -40,7 +40,7 @@ pub struct CheckArgs {
 
 /// Format of the output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum CheckFormat {
+pub(crate) enum CheckFormat {
     /// Text for people.
     Text,
     /// A single JSON document in a stable format.
@@ -53,7 +53,7 @@ pub enum CheckFormat {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &CheckArgs) -> ExitCode {
+pub(crate) fn run(args: &CheckArgs) -> ExitCode {
     let look = Look {
         hints: args.verbose || args.output != CheckFormat::Text,
         ..look(args.verbose)
@@ -155,26 +155,26 @@ pub fn success(
 
 /// A configuration that was refused.
 #[derive(Debug)]
-pub struct RefusedConfig {
+pub(crate) struct RefusedConfig {
     /// Problems of the configuration.
-    pub diagnostics: Box<Diagnostics>,
+    pub(crate) diagnostics: Box<Diagnostics>,
     /// Name of the file in messages.
-    pub name: String,
+    pub(crate) name: String,
     /// Exit code.
-    pub code: u8,
+    pub(crate) code: u8,
 }
 
 impl RefusedConfig {
     /// Tries the advice for a configuration that could not be read.
     #[must_use]
-    pub fn advised(mut self) -> Self {
+    pub(crate) fn advised(mut self) -> Self {
         advise(&ConfigReader::new(), &mut self.diagnostics, &|_, _| {});
         self
     }
 
     /// Prints the problems and returns the exit code.
     #[must_use]
-    pub fn report(&self, format: CheckFormat, look: Look) -> ExitCode {
+    pub(crate) fn report(&self, format: CheckFormat, look: Look) -> ExitCode {
         if format == CheckFormat::Text {
             let mut said = render::text(&self.diagnostics, look);
             if !self.name.is_empty() {
@@ -216,7 +216,7 @@ fn code(diagnostics: &Diagnostics) -> u8 {
 
 /// Path of the file that [`load`] reads: the given one, or the first default location that exists.
 #[must_use]
-pub fn find(named: Option<&Path>) -> Option<PathBuf> {
+pub(crate) fn find(named: Option<&Path>) -> Option<PathBuf> {
     if let Some(named) = named {
         return Some(named.to_path_buf());
     }
@@ -228,7 +228,7 @@ pub fn find(named: Option<&Path>) -> Option<PathBuf> {
 ///
 /// # Errors
 /// The configuration has errors, or there is no file.
-pub fn load(named: Option<&Path>) -> Result<(Document, String), RefusedConfig> {
+pub(crate) fn load(named: Option<&Path>) -> Result<(Document, String), RefusedConfig> {
     let refused = |name: &str| {
         let name = name.to_owned();
         move |diagnostics: Diagnostics| RefusedConfig {
@@ -293,7 +293,7 @@ fn missing(diagnostic: Diagnostic) -> RefusedConfig {
 
 /// Format for messages on the standard error of this process.
 #[must_use]
-pub fn look(hints: bool) -> Look {
+pub(crate) fn look(hints: bool) -> Look {
     let color =
         std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
     let width = std::env::var("COLUMNS")
@@ -304,13 +304,13 @@ pub fn look(hints: bool) -> Look {
 }
 
 /// Writes to standard error. A failure is ignored, because it cannot be reported.
-pub fn complain(text: &str) {
+pub(crate) fn complain(text: &str) {
     bellwether_telemetry::diagnostics::write(text);
 }
 
 /// Writes data to standard output. A closed reader is a failure.
 #[must_use]
-pub fn print(text: &str) -> ExitCode {
+pub(crate) fn print(text: &str) -> ExitCode {
     match std::io::stdout().lock().write_all(text.as_bytes()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::from(1),

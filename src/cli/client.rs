@@ -35,24 +35,24 @@ const MAX_ANSWER: usize = 16 * 1024 * 1024;
 
 /// Selection of the running proxy.
 #[derive(Debug, Clone, Default, Args)]
-pub struct AdminArgs {
+pub(crate) struct AdminArgs {
     /// Admin address of the running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`
     #[arg(long, env = "BELLWETHER_ADMIN", value_name = "URL")]
-    pub admin: Option<String>,
+    pub(crate) admin: Option<String>,
     /// File that contains the token from `admin.auth`; alternatively, put the token itself in `$BELLWETHER_ADMIN_TOKEN`
     #[arg(long, env = "BELLWETHER_ADMIN_TOKEN_FILE", value_name = "FILE")]
-    pub admin_token_file: Option<PathBuf>,
+    pub(crate) admin_token_file: Option<PathBuf>,
     /// PEM file with the CA certificate to trust for an `https` admin address
     #[arg(long, env = "BELLWETHER_ADMIN_CA", value_name = "FILE")]
-    pub admin_ca: Option<PathBuf>,
+    pub(crate) admin_ca: Option<PathBuf>,
     /// Configuration file from which to read the admin address
     #[arg(short, long, env = "BELLWETHER_CONFIG", value_name = "FILE")]
-    pub config: Option<PathBuf>,
+    pub(crate) config: Option<PathBuf>,
 }
 
 /// Connection settings of a running proxy.
 #[derive(Debug)]
-pub struct AdminClient {
+pub(crate) struct AdminClient {
     address: Address,
     tls: Option<Arc<ClientTls>>,
     token: Option<String>,
@@ -62,20 +62,20 @@ pub struct AdminClient {
 
 /// Response of the admin listener.
 #[derive(Debug)]
-pub struct AdminResponse {
+pub(crate) struct AdminResponse {
     /// Status of the response.
-    pub status: StatusCode,
+    pub(crate) status: StatusCode,
     /// Content of the response; null if it is not JSON.
-    pub json: serde_json::Value,
+    pub(crate) json: serde_json::Value,
 }
 
 /// Failure of a command.
 #[derive(Debug)]
-pub struct CommandFailure {
+pub(crate) struct CommandFailure {
     /// Message for people.
-    pub text: String,
+    pub(crate) text: String,
     /// Exit code of the command.
-    pub code: u8,
+    pub(crate) code: u8,
 }
 
 impl CommandFailure {
@@ -87,7 +87,7 @@ impl CommandFailure {
     }
 
     /// Prints the message and returns the exit code.
-    pub fn report(&self) -> ExitCode {
+    pub(crate) fn report(&self) -> ExitCode {
         check::complain(&self.text);
         ExitCode::from(self.code)
     }
@@ -98,7 +98,7 @@ impl AdminClient {
     ///
     /// # Errors
     /// The address, the token or the authority is invalid, or the proxy has no admin listener.
-    pub fn find(args: &AdminArgs) -> Result<Self, CommandFailure> {
+    pub(crate) fn find(args: &AdminArgs) -> Result<Self, CommandFailure> {
         let mut client = match &args.admin {
             Some(url) => Self::at(url, args.admin_ca.as_deref())?,
             None => Self::of_config(args)?,
@@ -191,7 +191,7 @@ impl AdminClient {
     }
 
     /// Address of the proxy in the format of `--admin`.
-    pub fn url(&self) -> String {
+    pub(crate) fn url(&self) -> String {
         match &self.address {
             Address::Unix(_) => self.address.to_string(),
             Address::Tcp { .. } if self.tls.is_some() => format!("https://{}", self.address),
@@ -203,7 +203,7 @@ impl AdminClient {
     ///
     /// # Errors
     /// No response.
-    pub async fn get(&self, path: &str) -> Result<AdminResponse, CommandFailure> {
+    pub(crate) async fn get(&self, path: &str) -> Result<AdminResponse, CommandFailure> {
         self.send("GET", path, None).await
     }
 
@@ -211,7 +211,7 @@ impl AdminClient {
     ///
     /// # Errors
     /// No response.
-    pub async fn send(
+    pub(crate) async fn send(
         &self,
         method: &str,
         path: &str,
@@ -329,7 +329,7 @@ impl AdminResponse {
     ///
     /// # Errors
     /// The proxy returned an error, which becomes the message.
-    pub fn done(self) -> Result<serde_json::Value, CommandFailure> {
+    pub(crate) fn done(self) -> Result<serde_json::Value, CommandFailure> {
         if self.status.is_success() {
             return Ok(self.json);
         }
@@ -373,7 +373,7 @@ fn trust(ca: Option<&Path>) -> Result<Arc<ClientTls>, CommandFailure> {
 }
 
 /// Runs a command against the proxy: finds the proxy, does the work, and reports a failure.
-pub fn run<F>(args: &AdminArgs, work: impl FnOnce(AdminClient) -> F) -> ExitCode
+pub(crate) fn run<F>(args: &AdminArgs, work: impl FnOnce(AdminClient) -> F) -> ExitCode
 where
     F: Future<Output = Result<ExitCode, CommandFailure>>,
 {
@@ -407,7 +407,7 @@ pub(crate) fn escaped(text: &str) -> String {
 }
 
 /// Writes data to standard output.
-pub fn print(text: &str) -> ExitCode {
+pub(crate) fn print(text: &str) -> ExitCode {
     match std::io::stdout().lock().write_all(text.as_bytes()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(_) => ExitCode::from(1),
@@ -418,7 +418,7 @@ pub fn print(text: &str) -> ExitCode {
 ///
 /// # Errors
 /// Exit code 6 if the time limit expires, with the last response or failure as reason.
-pub async fn poll(
+pub(crate) async fn poll(
     client: &AdminClient,
     path: &str,
     limit: Duration,
@@ -462,7 +462,7 @@ fn still_missing(answer: &AdminResponse) -> String {
 ///
 /// # Errors
 /// The text is invalid; with a hint about the format.
-pub fn duration(text: &str) -> Result<Duration, String> {
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     bellwether_config::units::Scalar::parse(text)
         .map_err(|_refusal| "write a duration with a unit, like 60s".to_owned())
 }

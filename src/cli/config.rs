@@ -11,7 +11,7 @@ use bellwether_config::show;
 
 /// Commands about the configuration.
 #[derive(Debug, Args)]
-pub struct ConfigArgs {
+pub(crate) struct ConfigArgs {
     #[command(subcommand)]
     command: ConfigCommand,
 }
@@ -24,7 +24,7 @@ enum ConfigCommand {
 
 /// Selection of the output.
 #[derive(Debug, Args)]
-pub struct ShowArgs {
+pub(crate) struct ShowArgs {
     /// Configuration file; `-` reads standard input
     #[arg(short, long, env = "BELLWETHER_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -38,7 +38,7 @@ pub struct ShowArgs {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &ConfigArgs) -> ExitCode {
+pub(crate) fn run(args: &ConfigArgs) -> ExitCode {
     let ConfigCommand::Show(args) = &args.command;
     let (document, _) = match check::load(args.config.as_deref()) {
         Ok(loaded) => loaded,

@@ -10,7 +10,7 @@ use bellwether_admin::{CopiesView, EndpointCopiesView};
 
 /// Shows late writes.
 #[derive(Debug, Args)]
-pub struct CopiesArgs {
+pub(crate) struct CopiesArgs {
     /// Name of the cluster; all clusters are shown by default
     cluster: Option<String>,
     /// Command to perform
@@ -38,7 +38,7 @@ enum CopiesCommand {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &CopiesArgs) -> ExitCode {
+pub(crate) fn run(args: &CopiesArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let cluster = args
             .cluster

@@ -10,7 +10,7 @@ use super::client::{self, AdminArgs, AdminResponse};
 
 /// Reports the proxy as not ready and finishes running requests, without ending the process.
 #[derive(Debug, Args)]
-pub struct DrainArgs {
+pub(crate) struct DrainArgs {
     #[command(flatten)]
     admin: AdminArgs,
     /// Wait until all connections have closed and all requests have finished
@@ -23,14 +23,14 @@ pub struct DrainArgs {
 
 /// Ends a drain.
 #[derive(Debug, Args)]
-pub struct UndrainArgs {
+pub(crate) struct UndrainArgs {
     #[command(flatten)]
     admin: AdminArgs,
 }
 
 /// Drains the proxy, then ends the process.
 #[derive(Debug, Args)]
-pub struct QuitArgs {
+pub(crate) struct QuitArgs {
     #[command(flatten)]
     admin: AdminArgs,
     /// Stop immediately, without waiting for requests in flight
@@ -40,7 +40,7 @@ pub struct QuitArgs {
 
 /// Runs `drain`.
 #[must_use]
-pub fn drain(args: &DrainArgs) -> ExitCode {
+pub(crate) fn drain(args: &DrainArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         client
             .send("POST", "/api/v1/drain", Some(&json!({})))
@@ -62,7 +62,7 @@ fn is_empty(answer: &AdminResponse) -> bool {
 
 /// Runs `undrain`.
 #[must_use]
-pub fn undrain(args: &UndrainArgs) -> ExitCode {
+pub(crate) fn undrain(args: &UndrainArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         client
             .send("POST", "/api/v1/undrain", Some(&json!({})))
@@ -74,7 +74,7 @@ pub fn undrain(args: &UndrainArgs) -> ExitCode {
 
 /// Runs `quit`.
 #[must_use]
-pub fn quit(args: &QuitArgs) -> ExitCode {
+pub(crate) fn quit(args: &QuitArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let content = json!({ "now": args.now });
         client

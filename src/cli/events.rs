@@ -11,7 +11,7 @@ use super::status::{StatusFormat, text};
 
 /// Lists the changes of state.
 #[derive(Debug, Args)]
-pub struct EventsArgs {
+pub(crate) struct EventsArgs {
     /// Keep printing new events until you press Ctrl-C
     #[arg(short, long)]
     follow: bool,
@@ -27,7 +27,7 @@ pub struct EventsArgs {
 
 /// Runs `events`.
 #[must_use]
-pub fn run(args: &EventsArgs) -> ExitCode {
+pub(crate) fn run(args: &EventsArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let mut cursor = EventCursor::default();
         let mut printed = client::print(&cursor.advance(args, &client).await?);

@@ -25,7 +25,7 @@ use bellwether_snapshot::compile::{self as compile, Workload};
 
 /// Shows how a request would be handled.
 #[derive(Debug, Args)]
-pub struct ExplainArgs {
+pub(crate) struct ExplainArgs {
     /// HTTP method, such as `GET`, or `SQL` to explain a statement on a PostgreSQL listener
     method: String,
     /// URL, such as `https://shop.example/orders`, or the SQL statement
@@ -78,7 +78,7 @@ enum ExplainFormat {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &ExplainArgs) -> ExitCode {
+pub(crate) fn run(args: &ExplainArgs) -> ExitCode {
     let question = match question(args) {
         Ok(question) => question,
         Err(wrong) => {

@@ -11,7 +11,7 @@ use bellwether_raft::RaftView;
 
 /// Shows the state of the fleet.
 #[derive(Debug, Args)]
-pub struct FleetArgs {
+pub(crate) struct FleetArgs {
     /// Command to perform
     #[arg(value_enum, requires = "voter")]
     command: Option<FleetCommand>,
@@ -42,7 +42,7 @@ enum FleetFormat {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &FleetArgs) -> ExitCode {
+pub(crate) fn run(args: &FleetArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let answer = match args.command {
             None => client.get("/api/v1/fleet").await?.done()?,

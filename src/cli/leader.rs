@@ -19,7 +19,7 @@ use bellwether_config::units::Scalar as _;
 
 /// Shows the leader of a cluster and the evidence for it.
 #[derive(Debug, Args)]
-pub struct LeaderArgs {
+pub(crate) struct LeaderArgs {
     /// Name of the cluster; by default, every cluster that has a leader is shown
     cluster: Option<String>,
     /// Command to perform
@@ -62,7 +62,7 @@ enum LeaderFormat {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &LeaderArgs) -> ExitCode {
+pub(crate) fn run(args: &LeaderArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let answer = ask(args, &client).await?;
         if args.output == LeaderFormat::Json {

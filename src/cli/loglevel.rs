@@ -9,7 +9,7 @@ use super::client::{self, AdminArgs};
 
 /// Changes the level of the diagnostic log until the next restart.
 #[derive(Debug, Args)]
-pub struct LogLevelArgs {
+pub(crate) struct LogLevelArgs {
     #[command(flatten)]
     admin: AdminArgs,
     /// Lowest severity of the messages that are logged
@@ -19,7 +19,7 @@ pub struct LogLevelArgs {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &LogLevelArgs) -> ExitCode {
+pub(crate) fn run(args: &LogLevelArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let content = json!({ "level": args.level });
         client.send("PUT", "/api/v1/log", Some(&content)).await?.done()?;

@@ -19,7 +19,7 @@ const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 
 /// Opens or closes a circuit breaker.
 #[derive(Debug, Args)]
-pub struct BreakerArgs {
+pub(crate) struct BreakerArgs {
     /// Name of the route, or of a shared breaker such as `cluster/NAME`
     name: String,
     /// What to do with the breaker
@@ -45,7 +45,7 @@ enum BreakerVerb {
 
 /// Drains an endpoint, or simulates its failure.
 #[derive(Debug, Args)]
-pub struct EndpointArgs {
+pub(crate) struct EndpointArgs {
     /// Name of the cluster
     cluster: String,
     /// Address of the endpoint, as `bellwether status CLUSTER` shows it
@@ -93,7 +93,7 @@ enum EndpointVerb {
 
 /// Runs `breaker`.
 #[must_use]
-pub fn breaker(args: &BreakerArgs) -> ExitCode {
+pub(crate) fn breaker(args: &BreakerArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let (length, reason) = (args.length.unwrap_or(DEFAULT_LENGTH), &args.reason);
         let order = |state| json!({ "state": state, "ttl": length.written(), "reason": reason });
@@ -162,7 +162,7 @@ async fn breakers_named(name: &str, client: &AdminClient) -> Result<Vec<String>,
 
 /// Runs `endpoint`.
 #[must_use]
-pub fn endpoint(args: &EndpointArgs) -> ExitCode {
+pub(crate) fn endpoint(args: &EndpointArgs) -> ExitCode {
     if let Some(mistake) = args.misplaced_flag() {
         return usage_error(mistake).report();
     }

@@ -12,7 +12,7 @@ use super::client::{self, AdminArgs, AdminClient, CommandFailure};
 
 /// Applies the configuration file now.
 #[derive(Debug, Args)]
-pub struct ReloadArgs {
+pub(crate) struct ReloadArgs {
     #[command(flatten)]
     admin: AdminArgs,
     /// Only print the changes, without applying them
@@ -25,7 +25,7 @@ pub struct ReloadArgs {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &ReloadArgs) -> ExitCode {
+pub(crate) fn run(args: &ReloadArgs) -> ExitCode {
     client::run(&args.admin, |client| reload(client, args.dry_run, args.wait))
 }
 

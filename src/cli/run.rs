@@ -22,7 +22,7 @@ use bellwether_telemetry::diagnostics;
 
 /// Starts the proxy in the foreground, watches its file, drains on SIGTERM.
 #[derive(Debug, Args)]
-pub struct RunArgs {
+pub(crate) struct RunArgs {
     /// Configuration file; `-` reads standard input
     #[arg(short, long, env = "BELLWETHER_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
@@ -33,7 +33,7 @@ pub struct RunArgs {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &RunArgs) -> ExitCode {
+pub(crate) fn run(args: &RunArgs) -> ExitCode {
     let began = Instant::now();
     // Done first, so that the previous process learns of every later failure.
     let mut given = match Given::receive() {

@@ -9,11 +9,11 @@ use bellwether_config::schema;
 
 /// Prints the JSON Schema of the configuration.
 #[derive(Debug, Args)]
-pub struct SchemaArgs {}
+pub(crate) struct SchemaArgs {}
 
 /// Runs the command.
 #[must_use]
-pub fn run(_args: &SchemaArgs) -> ExitCode {
+pub(crate) fn run(_args: &SchemaArgs) -> ExitCode {
     let text = format!("{:#}\n", schema::json_schema());
     match std::io::stdout().lock().write_all(text.as_bytes()) {
         Ok(()) => ExitCode::SUCCESS,

@@ -13,7 +13,7 @@ use super::client::{self, AdminArgs, AdminClient, CommandFailure};
 
 /// Shows what is wrong, since when, why, and what to do.
 #[derive(Debug, Args)]
-pub struct StatusArgs {
+pub(crate) struct StatusArgs {
     /// Show only this route or cluster, with its endpoints
     name: Option<String>,
     /// Refresh the status every second until you press Ctrl-C
@@ -37,7 +37,7 @@ pub(crate) enum StatusFormat {
 
 /// Runs `status`. The exit code is 7 if users are affected.
 #[must_use]
-pub fn run(args: &StatusArgs) -> ExitCode {
+pub(crate) fn run(args: &StatusArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let overview = fetch(args, &client).await?;
         if args.watch {

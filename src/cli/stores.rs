@@ -9,7 +9,7 @@ use bellwether_admin::{ClusterStoresView, StoresView};
 
 /// Shows the stores of registers.
 #[derive(Debug, Args)]
-pub struct StoresArgs {
+pub(crate) struct StoresArgs {
     /// Name of the cluster; all clusters are shown by default
     cluster: Option<String>,
     /// Command to perform
@@ -30,7 +30,7 @@ enum StoresCommand {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &StoresArgs) -> ExitCode {
+pub(crate) fn run(args: &StoresArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let cluster = args
             .cluster

@@ -16,7 +16,7 @@ use bellwether_config::units::Scalar as _;
 
 /// Shows transactions, and sends commands to them.
 #[derive(Debug, Args)]
-pub struct TransactionArgs {
+pub(crate) struct TransactionArgs {
     /// ID of a transaction; without it, the open transactions are listed
     id: Option<String>,
     /// `retry` repeats the failed requests now, `undo` rolls back an undecided transaction, and `skip` marks a step as executed
@@ -51,7 +51,7 @@ pub struct TransactionArgs {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &TransactionArgs) -> ExitCode {
+pub(crate) fn run(args: &TransactionArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let response = ask(args, &client).await?;
         if response.status == StatusCode::ACCEPTED {

@@ -15,7 +15,7 @@ use super::client::{self, AdminArgs, AdminClient, AdminResponse, CommandFailure}
 
 /// Waits until the proxy is ready, and then runs a command if there is one.
 #[derive(Debug, Args)]
-pub struct WaitArgs {
+pub(crate) struct WaitArgs {
     #[command(flatten)]
     admin: AdminArgs,
     /// Maximum time to wait
@@ -31,7 +31,7 @@ pub struct WaitArgs {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &WaitArgs) -> ExitCode {
+pub(crate) fn run(args: &WaitArgs) -> ExitCode {
     client::run(&args.admin, |client| wait(client, args))
 }
 

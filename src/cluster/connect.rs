@@ -69,7 +69,7 @@ pub enum ConnectError {
 
 impl ConnectError {
     /// Label value for the metrics.
-    pub fn result(&self) -> ConnectResult {
+    pub(crate) fn result(&self) -> ConnectResult {
         match self {
             Self::Failed(error) => match error.kind() {
                 io::ErrorKind::ConnectionRefused => ConnectResult::Refused,

@@ -343,11 +343,11 @@ impl EndpointState {
 /// separately.
 pub mod reason {
     /// Discovery lists the endpoint.
-    pub const LISTED: &str = "listed";
+    pub(crate) const LISTED: &str = "listed";
     /// Discovery lists the endpoint with the weight 0.
-    pub const WEIGHT_ZERO: &str = "weight_zero";
+    pub(crate) const WEIGHT_ZERO: &str = "weight_zero";
     /// Discovery or the configuration no longer lists the endpoint.
-    pub const NOT_LISTED: &str = "not_listed";
+    pub(crate) const NOT_LISTED: &str = "not_listed";
     /// An operator drained the endpoint.
     pub const DRAINED: &str = "drained";
     /// An operator restored the endpoint, or the override ended.
@@ -362,34 +362,32 @@ pub mod reason {
     pub const CHECK_TIMEOUT: &str = "check_timeout";
     /// The endpoint is new and will be used after its first passed check.
     pub const CHECK_PENDING: &str = "check_pending";
-    /// Not reported any more: panic covers a cluster whose checks all time out.
-    pub const CHECK_PROTECTED: &str = "check_protected";
     /// The endpoint reports nothing about itself, or its report has expired.
-    pub const AGENT_SILENT: &str = "agent_silent";
+    pub(crate) const AGENT_SILENT: &str = "agent_silent";
     /// The endpoint reports that it is healthy.
-    pub const AGENT_UP: &str = "agent_up";
+    pub(crate) const AGENT_UP: &str = "agent_up";
     /// The endpoint reports that it is shutting down.
-    pub const AGENT_DRAIN: &str = "agent_drain";
+    pub(crate) const AGENT_DRAIN: &str = "agent_drain";
     /// The endpoint reports that it cannot serve.
-    pub const AGENT_DOWN: &str = "agent_down";
+    pub(crate) const AGENT_DOWN: &str = "agent_down";
     /// No sign of life was ever received.
-    pub const HEARTBEAT_NONE: &str = "heartbeat_none";
+    pub(crate) const HEARTBEAT_NONE: &str = "heartbeat_none";
     /// Signs of life arrive as expected.
-    pub const HEARTBEAT_FINE: &str = "heartbeat_fine";
+    pub(crate) const HEARTBEAT_FINE: &str = "heartbeat_fine";
     /// The next sign of life is late.
-    pub const HEARTBEAT_LATE: &str = "heartbeat_late";
+    pub(crate) const HEARTBEAT_LATE: &str = "heartbeat_late";
     /// Signs of life have stopped.
-    pub const HEARTBEAT_LOST: &str = "heartbeat_lost";
+    pub(crate) const HEARTBEAT_LOST: &str = "heartbeat_lost";
     /// Signs of life have stopped, but as many endpoints as allowed are out already.
     pub const HEARTBEAT_KEPT: &str = "heartbeat_kept";
     /// Signs of life have stopped, but this process is itself too starved of CPU or memory to judge.
-    pub const HEARTBEAT_UNSURE: &str = "heartbeat_unsure";
+    pub(crate) const HEARTBEAT_UNSURE: &str = "heartbeat_unsure";
     /// Heartbeats are no longer monitored.
-    pub const HEARTBEAT_OFF: &str = "heartbeat_off";
+    pub(crate) const HEARTBEAT_OFF: &str = "heartbeat_off";
     /// The endpoint's breaker is open: routes that use it avoid the endpoint.
-    pub const BREAKER_OPEN: &str = "breaker_open";
+    pub(crate) const BREAKER_OPEN: &str = "breaker_open";
     /// The endpoint's breaker is closed.
-    pub const BREAKER_CLOSED: &str = "breaker_closed";
+    pub(crate) const BREAKER_CLOSED: &str = "breaker_closed";
     /// Active checks are off.
     pub const CHECK_OFF: &str = "check_off";
 }

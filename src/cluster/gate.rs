@@ -126,19 +126,6 @@ impl RequestQueue {
         self.waiting.count()
     }
 
-    /// Waits until `enter` finds a place. `enter` is called on this worker only.
-    ///
-    /// # Errors
-    /// The reason why no place was found. Dropping the future leaves the queue.
-    pub async fn wait<T>(
-        &self,
-        wait_limit: QueueOptions,
-        wheel: &Wheel,
-        enter: impl FnMut() -> Option<T>,
-    ) -> Result<T, QueueRejection> {
-        self.wait_fairly(Flow::default(), wait_limit, wheel, enter).await
-    }
-
     /// Who holds the slots for which the queue waits. Whoever takes one counts it here.
     pub fn shares(&self) -> &Shares {
         &self.shares

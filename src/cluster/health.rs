@@ -95,7 +95,7 @@ impl Cluster {
     }
 
     /// Writes a change of health to the events and to the log.
-    pub fn report(
+    pub(crate) fn report(
         &self,
         index: usize,
         from: &'static str,

@@ -20,7 +20,8 @@ use bellwether_core::written::Key;
 use super::Cluster;
 use super::endpoint::reason;
 use super::health::SourceOpinion;
-pub use super::liveness::{HeartbeatSettings, SignsOfLife, Watched};
+pub(crate) use super::liveness::Watched;
+pub use super::liveness::{HeartbeatSettings, SignsOfLife};
 use super::outliers::EventContext;
 use bellwether_telemetry::HeartbeatResult;
 
@@ -97,7 +98,7 @@ impl Cluster {
     }
 
     /// Updates the arbiter with the endpoint's current report about itself, which may have expired.
-    pub fn heed(&self, index: usize, event_cx: EventContext<'_>) {
+    pub(crate) fn heed(&self, index: usize, event_cx: EventContext<'_>) {
         let endpoint = &self.endpoints[index];
         let now = event_cx.now;
         let beats = &endpoint.state.beats;

@@ -206,7 +206,7 @@ impl Cluster {
     ///
     /// # Errors
     /// All places that this priority may use are taken.
-    pub fn seat(
+    pub(crate) fn seat(
         &self,
         request_class: RequestClass,
         priority: Priority,
@@ -272,11 +272,6 @@ impl Cluster {
         endpoint.state.load.begin(now);
         self.metrics.attempt_started(worker);
         endpoint.metrics.attempt_started(worker);
-    }
-
-    /// Picks the same endpoint once more, if it is still in service and has a place.
-    pub fn again(&self, index: usize, ask: &Ask<'_>) -> Option<Picked> {
-        self.again_with(index, ask, || None)
     }
 
     /// Like [`Cluster::again`], for a request that may still hold a place there: `held` hands that over.

@@ -31,7 +31,7 @@ pub enum SignsOfLife {
 
 impl SignsOfLife {
     /// True if answers to requests count.
-    pub const fn hears_traffic(self) -> bool {
+    pub(crate) const fn hears_traffic(self) -> bool {
         matches!(self, Self::Any | Self::Traffic)
     }
 
@@ -41,14 +41,14 @@ impl SignsOfLife {
     }
 
     /// True if answers to probes and to active checks count.
-    pub const fn hears_probes(self) -> bool {
+    pub(crate) const fn hears_probes(self) -> bool {
         matches!(self, Self::Any | Self::Probe)
     }
 }
 
 /// Signs of life of one endpoint.
 #[derive(Debug, Default)]
-pub struct Watched {
+pub(crate) struct Watched {
     pub(super) detector: Detector,
     /// Time of the last answer to a request, as of the last evaluation.
     pub(super) answered: Option<Moment>,

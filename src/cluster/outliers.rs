@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bellwether_core::arbiter::{Opinion, OpinionSource};
-use bellwether_core::blame::patience;
 use bellwether_core::ejection::{Conclusion, Ejected, EjectionCause, EjectionStatus, Probe};
 use bellwether_core::last_response::Reachability;
 pub use bellwether_core::outlier::Attempted;
@@ -220,12 +219,6 @@ impl Cluster {
                 .endpoints
                 .iter()
                 .any(|other| other.is_usable() && !has_record(other))
-    }
-
-    /// Time after which an attempt is overdue. It is the same at all endpoints, or their shares of overdue attempts could not
-    /// be compared.
-    pub fn patience(&self, now: Moment) -> Duration {
-        patience(self.usual_response_time(now))
     }
 
     /// Lower median of the response times of a few endpoints.
@@ -562,7 +555,7 @@ impl Cluster {
     }
 
     /// Reports to the arbiter every ejection that it does not have, for example one taken over from another process.
-    pub fn show_ejections(&self, event_cx: EventContext<'_>) {
+    pub(crate) fn show_ejections(&self, event_cx: EventContext<'_>) {
         for (index, endpoint) in self.endpoints.iter().enumerate() {
             if endpoint.state.availability().is_down_by(OpinionSource::Ejection) == endpoint.is_in_service() {
                 self.show_ejection(index, "taken_over", "", event_cx);

@@ -89,14 +89,6 @@ impl Cluster {
         (overload.protection).admit(source, arrived, self.serving_endpoints(), changed, now)
     }
 
-    /// Number of attempts that wait for a response.
-    pub fn awaited_responses(&self) -> u32 {
-        self.endpoints
-            .iter()
-            .map(|endpoint| endpoint.state.load.waiting())
-            .sum()
-    }
-
     /// The state of the overload protection, if it is on and engaged.
     pub fn overload_report(&self, now: Moment) -> Option<Report> {
         let report = self.state.overload.protection.report(now)?;

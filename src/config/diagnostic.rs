@@ -29,7 +29,7 @@ impl Span {
         end: 0,
     };
     /// Mark for a value that comes from `profile:`.
-    pub const PROFILE: Self = Self {
+    pub(crate) const PROFILE: Self = Self {
         file: u16::MAX - 1,
         start: 0,
         end: 0,
@@ -37,7 +37,7 @@ impl Span {
 
     /// Position of the bytes `start..end` of a file.
     #[must_use]
-    pub fn new(file: FileId, start: usize, end: usize) -> Self {
+    pub(crate) fn new(file: FileId, start: usize, end: usize) -> Self {
         let clamp = |at: usize| u32::try_from(at).unwrap_or(u32::MAX);
         Self {
             file: file.0,
@@ -54,7 +54,7 @@ impl Span {
 
     /// File of the position; none for defaults.
     #[must_use]
-    pub const fn file(self) -> Option<FileId> {
+    pub(crate) const fn file(self) -> Option<FileId> {
         if self.is_written() {
             Some(FileId(self.file))
         } else {
@@ -64,19 +64,19 @@ impl Span {
 
     /// Offset of the first byte.
     #[must_use]
-    pub const fn start(self) -> usize {
+    pub(crate) const fn start(self) -> usize {
         self.start as usize
     }
 
     /// Offset after the last byte.
     #[must_use]
-    pub const fn end(self) -> usize {
+    pub(crate) const fn end(self) -> usize {
         self.end as usize
     }
 
     /// Part of this span, with `from` and `to` in bytes from its start.
     #[must_use]
-    pub fn part(self, from: usize, to: usize) -> Self {
+    pub(crate) fn part(self, from: usize, to: usize) -> Self {
         if !self.is_written() {
             return self;
         }
@@ -102,7 +102,7 @@ impl Span {
 
     /// True if `other` lies within this span.
     #[must_use]
-    pub const fn contains(self, other: Self) -> bool {
+    pub(crate) const fn contains(self, other: Self) -> bool {
         self.file == other.file && self.start <= other.start && other.end <= self.end
     }
 }
@@ -125,7 +125,7 @@ pub struct FileId(pub u16);
 
 impl FileId {
     /// The main file.
-    pub const MAIN: Self = Self(0);
+    pub(crate) const MAIN: Self = Self(0);
 }
 
 /// Position as shown to people.
@@ -193,7 +193,7 @@ impl SourceFile {
 
     /// Line and column of a byte offset.
     #[must_use]
-    pub fn position(&self, offset: usize) -> LineColumn {
+    pub(crate) fn position(&self, offset: usize) -> LineColumn {
         let offset = self.floor(offset);
         let line = self
             .line_starts
@@ -211,7 +211,7 @@ impl SourceFile {
 
     /// Text of a line, without its line break. Lines are counted from 1.
     #[must_use]
-    pub fn line(&self, line: usize) -> &str {
+    pub(crate) fn line(&self, line: usize) -> &str {
         let Some(start) = self.line_starts.get(line.saturating_sub(1)) else {
             return "";
         };
@@ -234,7 +234,7 @@ impl SourceFile {
     }
 
     /// Nearest character boundary at or before `offset`.
-    pub fn floor(&self, offset: usize) -> usize {
+    pub(crate) fn floor(&self, offset: usize) -> usize {
         let mut at = offset.min(self.text.len());
         while !self.text.is_char_boundary(at) {
             at -= 1;
@@ -261,7 +261,7 @@ pub(crate) struct NotedValues {
 
 impl SourceFiles {
     /// Adds a file.
-    pub fn add(&mut self, name: impl Into<String>, path: Option<PathBuf>, text: String) -> FileId {
+    pub(crate) fn add(&mut self, name: impl Into<String>, path: Option<PathBuf>, text: String) -> FileId {
         // The reader refuses configurations with more files; the limit here only prevents an overflow.
         let id = FileId(u16::try_from(self.files.len()).unwrap_or(u16::MAX - 2));
         self.files.push(SourceFile::new(name.into(), path, text));
@@ -276,13 +276,13 @@ impl SourceFiles {
 
     /// File with this index.
     #[must_use]
-    pub fn get(&self, file: FileId) -> Option<&SourceFile> {
+    pub(crate) fn get(&self, file: FileId) -> Option<&SourceFile> {
         self.files.get(file.0 as usize)
     }
 
     /// Size of all files together.
     #[must_use]
-    pub fn bytes(&self) -> usize {
+    pub(crate) fn bytes(&self) -> usize {
         self.files.iter().map(|file| file.text.len()).sum()
     }
 
@@ -343,7 +343,7 @@ pub enum Severity {
 impl Severity {
     /// Word at the beginning of the first line.
     #[must_use]
-    pub const fn word(self) -> &'static str {
+    pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Error => "error",
             Self::Warning => "warning",
@@ -398,24 +398,24 @@ pub struct Diagnostic {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Fix {
     /// True if the change makes a choice or has sample values, false if it only corrects the form.
-    pub is_example: bool,
+    pub(crate) is_example: bool,
     /// Number of errors that are reported only after the change.
-    pub uncovers: usize,
+    pub(crate) uncovers: usize,
     /// Changed lines, in the order of the files.
-    pub changes: Vec<ChangedLines>,
+    pub(crate) changes: Vec<ChangedLines>,
 }
 
 /// Adjacent lines that a fix replaces.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct ChangedLines {
+pub(crate) struct ChangedLines {
     /// File of the lines.
-    pub file: FileId,
+    pub(crate) file: FileId,
     /// First line, counted from 1. If none is removed, the new lines go in front of it.
-    pub line: usize,
+    pub(crate) line: usize,
     /// Number of lines that are removed.
-    pub removed: usize,
+    pub(crate) removed: usize,
     /// New lines, without line breaks.
-    pub added: Vec<String>,
+    pub(crate) added: Vec<String>,
 }
 
 impl Diagnostic {
@@ -450,7 +450,7 @@ impl Diagnostic {
     }
 
     /// Creates a hint.
-    pub fn hint(code: &'static str, message: impl Into<String>) -> Self {
+    pub(crate) fn hint(code: &'static str, message: impl Into<String>) -> Self {
         Self::new(Severity::Hint, code, message)
     }
 
@@ -554,7 +554,7 @@ pub struct Diagnostics {
 impl Diagnostics {
     /// Creates an empty collector for these files.
     #[must_use]
-    pub fn new(sources: SourceFiles) -> Self {
+    pub(crate) fn new(sources: SourceFiles) -> Self {
         Self {
             sources,
             untried: 0,
@@ -633,7 +633,7 @@ impl Diagnostics {
 
     /// True if there is an error within this span.
     #[must_use]
-    pub fn has_errors_within(&self, span: Span) -> bool {
+    pub(crate) fn has_errors_within(&self, span: Span) -> bool {
         let (first, last) = (
             Span {
                 end: span.start,

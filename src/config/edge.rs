@@ -25,7 +25,7 @@ impl AllowList<AllowEntry> {
     }
 
     /// Login services of all entries.
-    pub fn logins(&self) -> impl Iterator<Item = &Sp<ForwardAuth>> {
+    pub(crate) fn logins(&self) -> impl Iterator<Item = &Sp<ForwardAuth>> {
         self.0.iter().filter_map(|entry| entry.forward_auth.as_ref())
     }
 }

@@ -46,7 +46,7 @@ impl Effective {
 
 /// Combines the levels for all routes and clusters.
 #[must_use]
-pub fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
+pub(crate) fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
     let base = defaults(config, out);
     let of_services = config
         .mesh

@@ -5,7 +5,7 @@
 use super::table::{FieldType, MissingValue, Table, TableRow};
 
 /// The smallest configuration.
-pub const FIRST_FILE: &str = "listeners:\n  web: 127.0.0.1:8080\nroutes:\n  - cluster: app\nclusters:\n  app:\n    endpoints: [127.0.0.1:9001]\n";
+pub(crate) const FIRST_FILE: &str = "listeners:\n  web: 127.0.0.1:8080\nroutes:\n  - cluster: app\nclusters:\n  app:\n    endpoints: [127.0.0.1:9001]\n";
 
 /// Examples by the name of the table.
 #[rustfmt::skip]

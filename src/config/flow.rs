@@ -17,7 +17,7 @@ pub fn parse(text: &str) -> Option<Node> {
 impl Node {
     /// Text of a scalar, with or without quotes.
     #[must_use]
-    pub fn text(&self) -> Option<&str> {
+    pub(crate) fn text(&self) -> Option<&str> {
         match &self.kind {
             NodeKind::Scalar(scalar) => Some(&scalar.text),
             _ => None,
@@ -26,7 +26,7 @@ impl Node {
 
     /// Entries of a map; none for other values.
     #[must_use]
-    pub fn entries(&self) -> &[(Key, Self)] {
+    pub(crate) fn entries(&self) -> &[(Key, Self)] {
         match &self.kind {
             NodeKind::Map(entries) => entries,
             _ => &[],
@@ -35,7 +35,7 @@ impl Node {
 
     /// Items of a list, or the value itself as the only item.
     #[must_use]
-    pub fn items(&self) -> &[Self] {
+    pub(crate) fn items(&self) -> &[Self] {
         match &self.kind {
             NodeKind::List(items) => items,
             _ => std::slice::from_ref(self),
@@ -44,14 +44,14 @@ impl Node {
 
     /// Value of a key of a map.
     #[must_use]
-    pub fn get(&self, name: &str) -> Option<&Self> {
+    pub(crate) fn get(&self, name: &str) -> Option<&Self> {
         let found = self.entries().iter().find(|(key, _)| &*key.name == name);
         found.map(|(_, value)| value)
     }
 
     /// Words of a text or of a list of texts, as nginx separates them; none if there is a block among them.
     #[must_use]
-    pub fn words(&self) -> Option<Vec<&str>> {
+    pub(crate) fn words(&self) -> Option<Vec<&str>> {
         let texts: Vec<&str> = self.items().iter().map(Self::text).collect::<Option<_>>()?;
         Some(
             texts
@@ -81,7 +81,7 @@ fn quoted(text: &str) -> String {
 
 /// One text as a scalar, or several as a list.
 #[must_use]
-pub fn one_or_list(texts: &[&str]) -> String {
+pub(crate) fn one_or_list(texts: &[&str]) -> String {
     let items: Vec<String> = texts.iter().map(|text| scalar(text)).collect();
     match items.as_slice() {
         [only] => only.clone(),
@@ -107,13 +107,13 @@ pub fn line(node: &Node) -> String {
 
 /// An entry of a map on one line.
 #[must_use]
-pub fn pair((key, value): &(Key, Node)) -> String {
+pub(crate) fn pair((key, value): &(Key, Node)) -> String {
     format!("{}: {}", scalar(&key.name), line(value))
 }
 
 /// An entry of an indented block. The first line has no indentation, the last one no line break.
 #[must_use]
-pub fn indented(entry: &(Key, Node), column: usize) -> String {
+pub(crate) fn indented(entry: &(Key, Node), column: usize) -> String {
     let (key, value) = entry;
     let short = pair(entry);
     // Sections at the top grow, so they are never written on one line.
@@ -134,7 +134,7 @@ pub fn indented(entry: &(Key, Node), column: usize) -> String {
 
 /// An item of an indented list, from its dash on.
 #[must_use]
-pub fn item(node: &Node, column: usize) -> String {
+pub(crate) fn item(node: &Node, column: usize) -> String {
     let lines: Vec<String> = node
         .entries()
         .iter()
@@ -148,6 +148,6 @@ pub fn item(node: &Node, column: usize) -> String {
 
 /// A line break and the indentation of the next line.
 #[must_use]
-pub fn new_line(column: usize) -> String {
+pub(crate) fn new_line(column: usize) -> String {
     format!("\n{}", " ".repeat(column))
 }

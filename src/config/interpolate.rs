@@ -19,11 +19,6 @@ const MAX_FILLED: usize = 64 << 20;
 /// Number of problems in one value after which its rest is not read.
 const MAX_PROBLEMS: usize = 20;
 
-/// Fills in a text. Reports problems, and returns `None` if there are any.
-pub fn fill(text: &str, style: Style, span: Span, cx: &mut Cx<'_>) -> Option<String> {
-    fill_in_parts(text, style, span, cx).map(|(text, _)| text)
-}
-
 /// Like [`fill`], and also returns the parts that came from outside the file.
 pub(crate) fn fill_in_parts(
     text: &str,
@@ -170,7 +165,7 @@ fn value_of(inner: &str, span: Span, cx: &Cx<'_>) -> Result<String, (String, Adv
 /// Position in the file of the bytes `from..to` of a node's text.
 ///
 /// The whole value if its text differs from the file, because something was filled in or it has several lines.
-pub fn locate(node: &Node, text: &str, from: usize, to: usize, out: &Diagnostics) -> Span {
+pub(crate) fn locate(node: &Node, text: &str, from: usize, to: usize, out: &Diagnostics) -> Span {
     match &node.kind {
         NodeKind::Scalar(scalar) if &*scalar.text == text => {
             place(node.span, scalar.style, text, from, to, out)

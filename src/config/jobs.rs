@@ -366,7 +366,7 @@ pub fn find(key: &str, table: &str) -> Option<&'static KnownJob> {
 
 /// Reason why a key of another proxy is not needed.
 #[must_use]
-pub fn needless(key: &str) -> Option<&'static str> {
+pub(crate) fn needless(key: &str) -> Option<&'static str> {
     NEEDLESS
         .iter()
         .find(|(words, _)| is_among(key, words))
@@ -426,7 +426,7 @@ pub fn templates(text: &str) -> String {
 
 /// The same for a field of the access log, which can show more.
 #[must_use]
-pub fn log_templates(text: &str) -> String {
+pub(crate) fn log_templates(text: &str) -> String {
     replace_variables(text, |variable| {
         let header = |start: &str| Some(variable.strip_prefix(start)?.replace('_', "-"));
         let response = header("$sent_http_").or_else(|| header("$upstream_http_"));
@@ -498,7 +498,7 @@ fn replace_variables(text: &str, ours: impl Fn(&str) -> Option<String>) -> Strin
 
 /// The condition of `match` for a path with `*`, `{name}` or `:name`, as other proxies write patterns.
 #[must_use]
-pub fn path_pattern(path: &str) -> Option<(&'static str, String)> {
+pub(crate) fn path_pattern(path: &str) -> Option<(&'static str, String)> {
     let is_name =
         |part: &str| part.len() > 1 && part.starts_with(':') || part.starts_with('{') && part.ends_with('}');
     let is_regex = |path: &str| {

@@ -65,7 +65,7 @@ pub use effective::Effective;
 pub use read::{ConfigReader, read, read_bytes};
 pub use secrets::Mask;
 pub use suggestion::{Advice, Cause, Suggestion};
-pub use table::{Entry, List, Many, Map, Sp};
+pub use table::{List, Many, Map, Sp};
 
 use cluster::Cluster;
 use listener::Listener;
@@ -157,14 +157,14 @@ object! {
 
 impl Config {
     /// Settings of routes at every place where they are written: routes, `policies` and `defaults`.
-    pub fn written_policies(&self) -> impl Iterator<Item = &policy::Policy> {
+    pub(crate) fn written_policies(&self) -> impl Iterator<Item = &policy::Policy> {
         let own = self.routes.iter().map(|route| &route.policy);
         let bundles = self.policies.iter().map(|(_, policy)| &policy.value);
         own.chain(bundles).chain(self.defaults.route.as_deref())
     }
 
     /// Header edits at every place where they are written.
-    pub fn written_header_edits(&self) -> impl Iterator<Item = &route::HeaderEdits> {
+    pub(crate) fn written_header_edits(&self) -> impl Iterator<Item = &route::HeaderEdits> {
         let weighted = self
             .routes
             .iter()

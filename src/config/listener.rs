@@ -197,7 +197,7 @@ impl Listener {
 
     /// True if the listener is for calls to the application, and serves only clients with a certificate.
     #[must_use]
-    pub fn is_closed_by_certificates(&self) -> bool {
+    pub(crate) fn is_closed_by_certificates(&self) -> bool {
         let requires_one = self.tls.value.as_ref().is_some_and(|tls| {
             let auth = tls.client_auth.value.as_ref();
             tls.spiffe.is_some() || auth.is_some_and(|auth| auth.mode.value == ClientAuthMode::Require)

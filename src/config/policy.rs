@@ -151,7 +151,7 @@ object! {
 
 impl Policy {
     /// Header edits of both directions.
-    pub fn header_edits(&self) -> impl Iterator<Item = &HeaderEdits> {
+    pub(crate) fn header_edits(&self) -> impl Iterator<Item = &HeaderEdits> {
         let both = self.request_headers.iter().chain(&self.response_headers);
         both.filter_map(|edits| edits.value.as_deref())
     }

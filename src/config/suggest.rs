@@ -54,7 +54,7 @@ pub fn unknown_word(word: &str, span: Span, noun: &str, plural: &str, words: &[&
 }
 
 /// Reports a key that is not in the table.
-pub fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
+pub(crate) fn unknown_field(key: &Key, table: &Table, path: &str) -> Diagnostic {
     let name = &*key.name;
     let place = if path.is_empty() {
         "the configuration".to_owned()
@@ -190,7 +190,7 @@ pub(crate) fn other_name(theirs: &str) -> Option<&'static str> {
 
 /// True if a written key is one of ours, a misspelling of it, or what another proxy has in its place.
 #[must_use]
-pub fn stands_for(written: &str, ours: &str) -> bool {
+pub(crate) fn stands_for(written: &str, ours: &str) -> bool {
     nearest(written, [ours]).is_some()
         || FOREIGN
             .iter()
@@ -256,7 +256,7 @@ pub fn object_in(ty: &FieldType) -> Option<fn() -> Table> {
 
 /// Noun for an entry of a map or a list.
 #[must_use]
-pub fn singular(field: &str) -> &str {
+pub(crate) fn singular(field: &str) -> &str {
     match field {
         "listeners" => "listener",
         "policies" => "policy",

@@ -101,7 +101,7 @@ pub struct Advice {
 
 impl Advice {
     /// Asks for one of these keys.
-    pub fn one_of(keys: &[&'static str]) -> Self {
+    pub(crate) fn one_of(keys: &[&'static str]) -> Self {
         let listed = match keys {
             [init @ .., last] if !init.is_empty() => format!("{} or {last}", init.join(", ")),
             _ => keys.join(", "),
@@ -110,7 +110,7 @@ impl Advice {
     }
 
     /// Asks whether a word was meant; empty without one. The question is not shown if the word does not help.
-    pub fn did_you_mean(word: Option<&str>) -> Self {
+    pub(crate) fn did_you_mean(word: Option<&str>) -> Self {
         word.map_or_else(Self::default, |word| {
             crate::advice!("did you mean " Meant("{word}") "?").or_say("")
         })
@@ -125,14 +125,14 @@ impl Advice {
 
     /// Sets the cause of the problem.
     #[must_use]
-    pub fn because(mut self, cause: Cause) -> Self {
+    pub(crate) fn because(mut self, cause: Cause) -> Self {
         self.cause = Some(cause);
         self
     }
 
     /// Adds suggestions that the text names in its own way.
     #[must_use]
-    pub fn with(mut self, suggestions: impl IntoIterator<Item = Suggestion>) -> Self {
+    pub(crate) fn with(mut self, suggestions: impl IntoIterator<Item = Suggestion>) -> Self {
         self.suggestions.extend(suggestions);
         self
     }

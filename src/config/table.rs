@@ -120,20 +120,20 @@ impl<T> Deref for List<T> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Map<T> {
     /// Entries that could be read.
-    pub entries: Vec<Entry<T>>,
+    pub(crate) entries: Vec<Entry<T>>,
     /// All names, including those of entries that could not be read, so that one mistake does not cause others.
-    pub declared: Vec<(String, Span)>,
+    pub(crate) declared: Vec<(String, Span)>,
     /// Declared names, with their indices in `entries` if their values could be read.
     indices: BTreeMap<Box<str>, Option<usize>>,
 }
 
 /// An entry of a map.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Entry<T> {
+pub(crate) struct Entry<T> {
     /// Name with its position.
-    pub name: Sp<String>,
+    pub(crate) name: Sp<String>,
     /// Value; its `key` is the position of the name.
-    pub value: Sp<T>,
+    pub(crate) value: Sp<T>,
 }
 
 impl<T: Hash> Hash for Map<T> {
@@ -161,7 +161,7 @@ impl<T> Map<T> {
 
     /// Index of a name in `entries`.
     #[must_use]
-    pub fn position(&self, name: &str) -> Option<usize> {
+    pub(crate) fn position(&self, name: &str) -> Option<usize> {
         *self.indices.get(name)?
     }
 
@@ -186,7 +186,7 @@ impl<T> Map<T> {
 
     /// True if the map has no entries.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.declared.is_empty()
     }
 }
@@ -278,35 +278,32 @@ pub enum MissingValue {
 #[derive(Debug)]
 pub struct Cx<'a> {
     /// Collector of problems.
-    pub out: &'a mut Diagnostics,
+    pub(crate) out: &'a mut Diagnostics,
     /// Access to the sources of `${…}`.
-    pub reader: &'a super::read::ConfigReader,
+    pub(crate) reader: &'a super::read::ConfigReader,
     /// Number of bytes that `${…}` has filled in so far.
     pub(crate) filled: usize,
     /// Names from the root to the current position.
     path: Vec<String>,
-    /// Names of the tables that enclose the current position, innermost last.
-    tables: Vec<&'static str>,
     /// Shared blocks that were read from defaults, each with its short form if the default has one.
     defaults: Vec<(Option<String>, Box<dyn Any>)>,
 }
 
 impl<'a> Cx<'a> {
     /// Creates the state for the top of a file.
-    pub fn new(out: &'a mut Diagnostics, reader: &'a super::read::ConfigReader) -> Self {
+    pub(crate) fn new(out: &'a mut Diagnostics, reader: &'a super::read::ConfigReader) -> Self {
         Self {
             out,
             reader,
             filled: 0,
             path: Vec::new(),
-            tables: Vec::new(),
             defaults: Vec::new(),
         }
     }
 
     /// Path of the current position with dots, or `the configuration` at the top.
     #[must_use]
-    pub fn path(&self) -> String {
+    pub(crate) fn path(&self) -> String {
         let mut path = String::new();
         for part in &self.path {
             if !path.is_empty() && !part.starts_with('[') {
@@ -327,18 +324,12 @@ impl<'a> Cx<'a> {
 
     /// Last name in the path, which is the field that is being read.
     #[must_use]
-    pub fn field(&self) -> &str {
+    pub(crate) fn field(&self) -> &str {
         self.path
             .iter()
             .rev()
             .find(|part| !part.starts_with('['))
             .map_or("the configuration", String::as_str)
-    }
-
-    /// Tables that enclose the current position, innermost last.
-    #[must_use]
-    pub fn tables(&self) -> &[&'static str] {
-        &self.tables
     }
 
     /// True below this key of the top level.
@@ -353,7 +344,7 @@ impl<'a> Cx<'a> {
     }
 
     /// Calls `work` one level deeper.
-    pub fn within<R>(&mut self, part: impl Into<String>, work: impl FnOnce(&mut Self) -> R) -> R {
+    pub(crate) fn within<R>(&mut self, part: impl Into<String>, work: impl FnOnce(&mut Self) -> R) -> R {
         self.enter(part);
         let result = work(self);
         self.leave();
@@ -369,7 +360,7 @@ impl<'a> Cx<'a> {
     }
 
     /// Reports a value of the wrong type.
-    pub fn wrong_shape(&mut self, node: &Node, wanted: &FieldType) {
+    pub(crate) fn wrong_shape(&mut self, node: &Node, wanted: &FieldType) {
         let field = self.field().to_owned();
         // YAML reads `{client_ip}` without quotes as a block with one empty key.
         if let (NodeKind::Map(entries), true) = (&node.kind, wanted.is_text())
@@ -440,7 +431,7 @@ pub(crate) fn clip(out: &Diagnostics, span: Span) -> Span {
 impl FieldType {
     /// True for types of single values.
     #[must_use]
-    pub fn is_text(&self) -> bool {
+    pub(crate) fn is_text(&self) -> bool {
         match self {
             Self::Bool | Self::Int | Self::Text { .. } | Self::Words(_) | Self::Json | Self::Any => true,
             Self::Many(inner) | Self::Off(inner) => inner.is_text(),
@@ -478,7 +469,7 @@ impl FieldType {
 
     /// Example of a valid value.
     #[must_use]
-    pub fn example(&self) -> String {
+    pub(crate) fn example(&self) -> String {
         match self {
             Self::Bool => "true".to_owned(),
             Self::Int | Self::Json | Self::Any => "1".to_owned(),
@@ -495,7 +486,7 @@ impl FieldType {
 
 /// Noun with its article: `duration` becomes `a duration`.
 #[must_use]
-pub fn article(noun: &str) -> String {
+pub(crate) fn article(noun: &str) -> String {
     let an = noun.starts_with(['a', 'e', 'i', 'o']) || noun.starts_with("HTTP");
     if noun == "text" {
         return "text".to_owned();
@@ -546,7 +537,7 @@ pub trait Lower: Sized + Clone + Debug {
 }
 
 /// A field of a block, required or optional.
-pub trait Field: Sized + Clone {
+pub(crate) trait Field: Sized + Clone {
     /// Type for schema, reference and messages.
     fn ty() -> FieldType;
     /// Reads a written value.
@@ -649,7 +640,7 @@ pub struct Block<'n> {
 impl<'n> Block<'n> {
     /// Starts to read a block.
     #[must_use]
-    pub fn new(entries: &'n [(Key, Node)], span: Span) -> Self {
+    pub(crate) fn new(entries: &'n [(Key, Node)], span: Span) -> Self {
         Self {
             entries,
             used: vec![false; entries.len()],
@@ -661,7 +652,7 @@ impl<'n> Block<'n> {
 
     /// Reads a field. The parts that do not depend on its type are separate functions, because this one is compiled for
     /// every type.
-    pub fn field<F: Field>(
+    pub(crate) fn field<F: Field>(
         &mut self,
         name: &'static str,
         fallback: MissingValue,
@@ -718,7 +709,7 @@ impl<'n> Block<'n> {
     }
 
     /// Reports missing and unknown keys.
-    pub fn finish(self, table: fn() -> Table, cx: &mut Cx<'_>) {
+    pub(crate) fn finish(self, table: fn() -> Table, cx: &mut Cx<'_>) {
         // Building the table takes time, so it is only done if there is a problem.
         if self.missing.is_empty() && !self.used.contains(&false) {
             return;
@@ -1046,7 +1037,7 @@ impl<T: Lower> Lower for Map<T> {
 }
 
 /// Reads a block: the part that all blocks have in common.
-pub fn lower_object<T>(
+pub(crate) fn lower_object<T>(
     node: &Node,
     table: fn() -> Table,
     short: Option<&'static str>,

@@ -11,7 +11,7 @@ use super::tls::ClusterTls;
 use super::units::{OutputPath, Secret, Size};
 
 /// Keys of a route that only apply to forwarded requests.
-pub const FORWARDING_KEYS: [&str; 14] = [
+pub(crate) const FORWARDING_KEYS: [&str; 14] = [
     "rewrite",
     "mirror",
     "request_headers",

@@ -550,7 +550,7 @@ impl Scalar for Size {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Percent {
     /// Parts per million: 1 000 000 is 100 %.
-    pub ppm: u32,
+    pub(crate) ppm: u32,
 }
 
 impl Percent {
@@ -778,7 +778,7 @@ pub enum ConfigHost {
 impl ConfigAddress {
     /// Socket address if the host is an IP address; `[::]`, which includes IPv4, for all interfaces.
     #[must_use]
-    pub fn socket(&self) -> Option<SocketAddr> {
+    pub(crate) fn socket(&self) -> Option<SocketAddr> {
         match self {
             Self::Tcp {
                 host: Some(ConfigHost::Ip(ip)),
@@ -793,7 +793,7 @@ impl ConfigAddress {
 
     /// True if only this machine can reach the address.
     #[must_use]
-    pub fn is_local(&self) -> bool {
+    pub(crate) fn is_local(&self) -> bool {
         match self {
             Self::Tcp {
                 host: Some(ConfigHost::Ip(ip)),
@@ -1238,14 +1238,6 @@ pub struct StatusRange {
     pub to: u16,
 }
 
-impl StatusRange {
-    /// True if the status is in the range.
-    #[must_use]
-    pub const fn contains(self, status: u16) -> bool {
-        self.from <= status && status <= self.to
-    }
-}
-
 impl Scalar for StatusRange {
     const IS_PUBLIC: bool = true;
 
@@ -1303,7 +1295,7 @@ impl Scalar for StatusRange {
 }
 
 /// Names of the gRPC status codes, by number.
-pub const GRPC_STATUS: [&str; 17] = [
+pub(crate) const GRPC_STATUS: [&str; 17] = [
     "ok",
     "cancelled",
     "unknown",

@@ -21,9 +21,9 @@ use crate::advice;
 /// Maximum size of a file, in bytes.
 pub const MAX_BYTES: usize = 10 * 1024 * 1024;
 /// Maximum number of nodes in a tree, after aliases are expanded.
-pub const MAX_NODES: usize = 1_000_000;
+pub(crate) const MAX_NODES: usize = 1_000_000;
 /// Maximum number of nested levels; the schema needs eight.
-pub const MAX_DEPTH: usize = 64;
+pub(crate) const MAX_DEPTH: usize = 64;
 /// Number of errors at which the rest of a text is not read.
 const MAX_ERRORS: usize = 1_000;
 
@@ -126,14 +126,14 @@ impl TreeSize {
 #[derive(Clone, Debug)]
 pub struct Node {
     /// Position of the exact token, or of the whole collection.
-    pub span: Span,
+    pub(crate) span: Span,
     /// Type and content of the value.
-    pub kind: NodeKind,
+    pub(crate) kind: NodeKind,
 }
 
 /// Type and content of a value.
 #[derive(Clone, Debug)]
-pub enum NodeKind {
+pub(crate) enum NodeKind {
     /// Nothing after a key or a dash.
     Empty,
     /// A text, a number, a word or a quoted string.
@@ -146,16 +146,16 @@ pub enum NodeKind {
 
 /// A scalar as written.
 #[derive(Clone, Debug)]
-pub struct ScalarText {
+pub(crate) struct ScalarText {
     /// Text, with quotes and escapes resolved.
-    pub text: Rc<str>,
+    pub(crate) text: Rc<str>,
     /// Style of the scalar in the file.
-    pub style: Style,
+    pub(crate) style: Style,
 }
 
 /// Style of a scalar in the file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Style {
+pub(crate) enum Style {
     /// Without quotes.
     Plain,
     /// Single quotes: `'…'`.
@@ -170,15 +170,15 @@ pub enum Style {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Key {
     /// Text of the key.
-    pub name: Rc<str>,
+    pub(crate) name: Rc<str>,
     /// Position of the key.
-    pub span: Span,
+    pub(crate) span: Span,
 }
 
 impl Node {
     /// Creates a node from the text of a default: a word, `{}` or a flat `[a, b]`.
     #[must_use]
-    pub fn of_default(text: &str, span: Span) -> Self {
+    pub(crate) fn of_default(text: &str, span: Span) -> Self {
         let kind = if text == "{}" {
             NodeKind::Map(Rc::from([]))
         } else if let Some(inner) = text.strip_prefix('[').and_then(|t| t.strip_suffix(']')) {
@@ -192,7 +192,7 @@ impl Node {
 
     /// Creates a scalar without quotes.
     #[must_use]
-    pub fn scalar(text: &str, span: Span) -> Self {
+    pub(crate) fn scalar(text: &str, span: Span) -> Self {
         Self {
             span,
             kind: NodeKind::Scalar(ScalarText {
@@ -204,7 +204,7 @@ impl Node {
 
     /// Text of a scalar without quotes. A quoted scalar never counts as a word.
     #[must_use]
-    pub fn word(&self) -> Option<&str> {
+    pub(crate) fn word(&self) -> Option<&str> {
         match &self.kind {
             NodeKind::Scalar(scalar) if scalar.style == Style::Plain => Some(&scalar.text),
             _ => None,
@@ -213,7 +213,7 @@ impl Node {
 
     /// Description of the value, for messages.
     #[must_use]
-    pub fn noun(&self) -> &'static str {
+    pub(crate) fn noun(&self) -> &'static str {
         match &self.kind {
             NodeKind::Empty => "nothing",
             NodeKind::List(_) => "a list",

@@ -224,7 +224,7 @@ impl Arbiter {
     }
 
     /// Withdraws the opinion of a source that was switched off or whose knowledge is too old.
-    pub fn forget(&self, source: OpinionSource, now: Moment) -> AvailabilityChange {
+    pub(crate) fn forget(&self, source: OpinionSource, now: Moment) -> AvailabilityChange {
         self.set(source, Opinion::Unknown, "", String::new(), now)
     }
 
@@ -307,7 +307,7 @@ impl Availability {
 
     /// Share of its weight that is left to the endpoint: a quarter if any source calls it degraded, else all.
     #[must_use]
-    pub const fn factor(self) -> f32 {
+    pub(crate) const fn factor(self) -> f32 {
         if self.bits & DEGRADED == 0 {
             1.0
         } else {
@@ -367,12 +367,6 @@ impl AvailabilityChange {
 }
 
 impl OpinionSource {
-    /// Every source, discovery and operators first.
-    #[must_use]
-    pub const fn all() -> [Self; SOURCES.len()] {
-        SOURCES
-    }
-
     /// Name in metrics, events and explanations.
     #[must_use]
     pub const fn name(self) -> &'static str {

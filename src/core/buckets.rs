@@ -28,7 +28,7 @@ pub struct Buckets {
 }
 
 /// Number of parts in which the keys are kept, each with a lock of its own that is held for some tens of nanoseconds.
-pub const SHARDS: usize = 16;
+pub(crate) const SHARDS: usize = 16;
 
 #[derive(Debug, Default)]
 struct Shard {
@@ -60,7 +60,7 @@ pub struct Drawn {
 impl Buckets {
     /// A set without any keys.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
@@ -104,14 +104,8 @@ impl Buckets {
 
     /// Number of remembered keys.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.shards.iter().map(|shard| lock(shard).kept.len()).sum()
-    }
-
-    /// True if no key is remembered.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        self.len() == 0
     }
 
     fn shard(&self, key: u64) -> MutexGuard<'_, Shard> {

@@ -31,12 +31,6 @@ impl Deadline {
         Self(now.plus(length))
     }
 
-    /// Time of the deadline; [`Moment::FAR_FUTURE`] without one.
-    #[must_use]
-    pub const fn moment(self) -> Moment {
-        self.0
-    }
-
     /// The stricter of two: `total.earlier(per_try)` is the deadline of an attempt.
     #[must_use]
     pub fn earlier(self, other: Self) -> Self {
@@ -45,7 +39,7 @@ impl Deadline {
 
     /// True if the deadline has passed.
     #[must_use]
-    pub fn is_over(self, now: Moment) -> bool {
+    pub(crate) fn is_over(self, now: Moment) -> bool {
         self != Self::NEVER && self.0 <= now
     }
 

@@ -61,7 +61,7 @@ pub fn usual_response_time(times: impl Iterator<Item = f32>) -> Option<Duration>
 /// True if an endpoint has sent no response for so long that one is overdue. Requests then no longer wait for a place there
 /// rather than go to a backup, whose responses are also what an ejection needs for its comparison.
 #[must_use]
-pub fn is_silent(load: &Load, now: Moment) -> bool {
+pub(crate) fn is_silent(load: &Load, now: Moment) -> bool {
     load.silence(now) >= patience(usual_response_time(load.response_time(now).into_iter())).as_secs_f32()
 }
 

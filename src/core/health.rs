@@ -163,7 +163,7 @@ impl Checks {
 
     /// Number of results in a row against the verdict.
     #[must_use]
-    pub const fn row(&self) -> u32 {
+    pub(crate) const fn row(&self) -> u32 {
         self.row
     }
 
@@ -247,13 +247,13 @@ impl CheckResult {
 }
 
 /// Longest time between checks while results speak against the verdict.
-pub const EDGE_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const EDGE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Longest time between checks of an endpoint that is down.
-pub const DOWN_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const DOWN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Longest time between checks of an endpoint that is down and has begun to pass, because it is needed.
-pub const RETURN_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const RETURN_INTERVAL: Duration = Duration::from_millis(250);
 
 const JITTER: f64 = 0.2;
 

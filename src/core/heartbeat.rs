@@ -266,7 +266,7 @@ impl ReportedState {
 
     /// Opinion for the arbiter.
     #[must_use]
-    pub const fn opinion(self) -> Opinion {
+    pub(crate) const fn opinion(self) -> Opinion {
         match self {
             Self::Up => Opinion::Up,
             Self::Drain => Opinion::Draining,
@@ -289,10 +289,10 @@ impl Received {
 }
 
 /// Validity of a beat that does not state one.
-pub const DEFAULT_TTL: Duration = Duration::from_secs(10);
+pub(crate) const DEFAULT_TTL: Duration = Duration::from_secs(10);
 
 /// Longest validity of a beat, whatever it states.
-pub const LONGEST_TTL: Duration = Duration::from_secs(300);
+pub(crate) const LONGEST_TTL: Duration = Duration::from_secs(300);
 
 #[cfg(all(test, not(loom)))]
 mod tests {

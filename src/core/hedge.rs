@@ -78,7 +78,7 @@ impl Hedge {
 
     /// Content of the budget, in thousandths of a hedge.
     #[must_use]
-    pub fn budget(&self) -> u64 {
+    pub(crate) fn budget(&self) -> u64 {
         self.credit.balance()
     }
 
@@ -189,19 +189,19 @@ impl HedgeCredit {
 }
 
 /// Longest time for which first attempts are remembered.
-pub const WINDOW: Duration = Duration::from_secs(30);
+pub(crate) const WINDOW: Duration = Duration::from_secs(30);
 
 /// Least number of samples for a quantile.
-pub const MIN_SAMPLES: u64 = 100;
+pub(crate) const MIN_SAMPLES: u64 = 100;
 
 /// Shortest delay of a hedge.
-pub const MIN_DELAY: Duration = Duration::from_millis(1);
+pub(crate) const MIN_DELAY: Duration = Duration::from_millis(1);
 
 /// Longest age of a computed quantile.
-pub const REFRESH: Duration = Duration::from_secs(1);
+pub(crate) const REFRESH: Duration = Duration::from_secs(1);
 
 /// Largest number of hedges that can be saved up.
-pub const BUDGET_CAP: u64 = 10;
+pub(crate) const BUDGET_CAP: u64 = 10;
 
 /// Value of a hedge in thousandths.
 const HEDGE: u64 = 1000;

@@ -22,28 +22,28 @@ use crate::{
 
 /// Counters of durations that all threads add to.
 #[derive(Debug)]
-pub struct Histogram {
+pub(crate) struct Histogram {
     buckets: [AtomicU32; BUCKETS],
 }
 
 impl Histogram {
     /// A histogram without samples.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             buckets: std::array::from_fn(|_| AtomicU32::new(0)),
         }
     }
 
     /// Counts one sample.
-    pub fn record(&self, sample: Duration) {
+    pub(crate) fn record(&self, sample: Duration) {
         // Ordering: Relaxed; a counter guards no other memory.
         self.buckets[bucket_of(sample)].fetch_add(1, Ordering::Relaxed);
     }
 
     /// Removes and returns all samples. A sample that is recorded meanwhile is in this result or in the next, never lost.
     #[must_use]
-    pub fn drain(&self) -> HistogramCounts {
+    pub(crate) fn drain(&self) -> HistogramCounts {
         let mut counts = HistogramCounts::new();
         for (bucket, count) in self.buckets.iter().zip(&mut counts.buckets) {
             // Ordering: Relaxed; each bucket is complete in itself. Most are empty, and reading leaves the cache line
@@ -58,7 +58,7 @@ impl Histogram {
 
     /// A copy of the present state.
     #[must_use]
-    pub fn counts(&self) -> HistogramCounts {
+    pub(crate) fn counts(&self) -> HistogramCounts {
         let mut counts = HistogramCounts::new();
         self.add_to(&mut counts);
         counts
@@ -66,13 +66,13 @@ impl Histogram {
 
     /// The number of samples.
     #[must_use]
-    pub fn count(&self) -> u64 {
+    pub(crate) fn count(&self) -> u64 {
         self.counts().count()
     }
 
     /// The `q`-quantile, as [`HistogramCounts::quantile`].
     #[must_use]
-    pub fn quantile(&self, q: f32) -> Option<Duration> {
+    pub(crate) fn quantile(&self, q: f32) -> Option<Duration> {
         self.counts().quantile(q)
     }
 
@@ -101,7 +101,7 @@ impl Default for Histogram {
 
 /// Copy of a histogram's counts, which can be added up and evaluated.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct HistogramCounts {
+pub(crate) struct HistogramCounts {
     buckets: [u32; BUCKETS],
     total: u64,
 }
@@ -109,7 +109,7 @@ pub struct HistogramCounts {
 impl HistogramCounts {
     /// No samples.
     #[must_use]
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             buckets: [0; BUCKETS],
             total: 0,
@@ -118,12 +118,12 @@ impl HistogramCounts {
 
     /// The number of samples.
     #[must_use]
-    pub const fn count(&self) -> u64 {
+    pub(crate) const fn count(&self) -> u64 {
         self.total
     }
 
     /// Adds the samples of `other`.
-    pub fn add(&mut self, other: &Self) {
+    pub(crate) fn add(&mut self, other: &Self) {
         for (count, more) in self.buckets.iter_mut().zip(&other.buckets) {
             *count = count.saturating_add(*more);
         }
@@ -131,7 +131,7 @@ impl HistogramCounts {
     }
 
     /// Removes samples that were added before.
-    pub fn subtract(&mut self, other: &Self) {
+    pub(crate) fn subtract(&mut self, other: &Self) {
         for (count, less) in self.buckets.iter_mut().zip(&other.buckets) {
             *count = count.saturating_sub(*less);
         }
@@ -141,7 +141,7 @@ impl HistogramCounts {
     /// The `q`-quantile, `q` in 0..=1: the middle of the bucket that holds the sample of rank `ceil(q * count)`, so at
     /// most 1/16 away from that sample. `None` without samples.
     #[must_use]
-    pub fn quantile(&self, q: f32) -> Option<Duration> {
+    pub(crate) fn quantile(&self, q: f32) -> Option<Duration> {
         if self.total == 0 {
             return None;
         }
@@ -168,7 +168,7 @@ impl Default for HistogramCounts {
 ///
 /// The window comes with every call; after it was changed the old samples are gone within the longer of the two.
 #[derive(Debug)]
-pub struct Rolling {
+pub(crate) struct Rolling {
     halves: [Half; 2],
 }
 
@@ -182,7 +182,7 @@ struct Half {
 impl Rolling {
     /// A histogram without samples.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             halves: std::array::from_fn(|_| Half {
                 began: AtomicU64::new(0),
@@ -192,7 +192,7 @@ impl Rolling {
     }
 
     /// Counts one sample.
-    pub fn record(&self, sample: Duration, window: Duration, now: Moment) {
+    pub(crate) fn record(&self, sample: Duration, window: Duration, now: Moment) {
         let (index, began) = half_of(window, now);
         let half = &self.halves[index];
         // Ordering: Acquire pairs with the Release below: a thread that sees the right start also sees the half emptied.
@@ -216,7 +216,7 @@ impl Rolling {
 
     /// The samples of the window before `now`.
     #[must_use]
-    pub fn counts(&self, window: Duration, now: Moment) -> HistogramCounts {
+    pub(crate) fn counts(&self, window: Duration, now: Moment) -> HistogramCounts {
         let mut counts = HistogramCounts::new();
         let (_, current) = half_of(window, now);
         let oldest = Moment::from_nanos(current).minus(window / 2).as_nanos();
@@ -233,7 +233,7 @@ impl Rolling {
 
     /// The `q`-quantile of the window before `now`, as [`HistogramCounts::quantile`].
     #[must_use]
-    pub fn quantile(&self, q: f32, window: Duration, now: Moment) -> Option<Duration> {
+    pub(crate) fn quantile(&self, q: f32, window: Duration, now: Moment) -> Option<Duration> {
         self.counts(window, now).quantile(q)
     }
 }

@@ -15,11 +15,11 @@ use crate::moment::Moment;
 use crate::sync::{AtomicU32, AtomicU64, Ordering};
 
 /// Limit before anything is known: most servers close after five seconds or more.
-pub const START: Duration = Duration::from_secs(4);
+pub(crate) const START: Duration = Duration::from_secs(4);
 /// Shortest limit, whatever was learned.
 pub const LEAST: Duration = Duration::from_millis(250);
 /// Longest limit, whatever the endpoint announces.
-pub const MOST: Duration = Duration::from_secs(55);
+pub(crate) const MOST: Duration = Duration::from_secs(55);
 /// Share of a lifetime that is used, because the timers of proxy and endpoint do not start together.
 const SAFE: f64 = 0.8;
 /// Least ratio of two lifetimes that belong to the same timer.

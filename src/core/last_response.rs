@@ -148,7 +148,7 @@ impl LastResponse {
 
     /// Records that a connection has broken under a request. True if no other has in the last second.
     #[must_use]
-    pub fn is_first_break(&self, now: Moment) -> bool {
+    pub(crate) fn is_first_break(&self, now: Moment) -> bool {
         let before = read(&self.broken);
         write(&self.broken, now);
         before.is_none_or(|before| now.since(before) >= Duration::from_secs(1))
@@ -163,7 +163,7 @@ impl LastResponse {
     /// Time at which an attempt last failed on the proxy's side of the connection, up to [`GRAIN`] early; `None` if none
     /// did.
     #[must_use]
-    pub fn refused(&self) -> Option<Moment> {
+    pub(crate) fn refused(&self) -> Option<Moment> {
         read(&self.refused)
     }
 
@@ -216,7 +216,7 @@ const RECONNECT: Duration = Duration::from_millis(50);
 const SAME_OUTAGE: Duration = Duration::from_secs(5);
 
 /// Precision of the times.
-pub const GRAIN: Duration = Duration::from_millis(50);
+pub(crate) const GRAIN: Duration = Duration::from_millis(50);
 
 #[cfg(all(test, not(loom)))]
 mod tests {

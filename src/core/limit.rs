@@ -22,7 +22,7 @@ pub struct Limit {
 impl Limit {
     /// A limit with all places free.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             in_flight: AtomicU32::new(0),
         }
@@ -31,7 +31,7 @@ impl Limit {
     /// Takes a place if fewer than `limit` are in use. Every `true` must be followed by one [`Limit::release`]; prefer
     /// [`Seat::take`], which releases by itself.
     #[must_use = "a place that was taken must be given back"]
-    pub fn try_acquire(&self, limit: u32) -> bool {
+    pub(crate) fn try_acquire(&self, limit: u32) -> bool {
         // Ordering: Relaxed; the count is all there is, it guards no other memory. Exactness comes from the exchange.
         let mut taken = self.in_flight.load(Ordering::Relaxed);
         while taken < limit {
@@ -47,7 +47,7 @@ impl Limit {
     }
 
     /// Gives a place back.
-    pub fn release(&self) {
+    pub(crate) fn release(&self) {
         // Ordering: Relaxed, as above; subtractions from one atomic are never lost.
         let before = self.in_flight.fetch_sub(1, Ordering::Relaxed);
         debug_assert!(before > 0, "a place was given back that nobody had");
@@ -105,7 +105,7 @@ impl Places {
     /// Moves a place to the lasting ones when its exchange turns out to last. False if their limit is reached: then it
     /// stays where it is.
     #[must_use = "a place that was moved is given back where it is now"]
-    pub fn move_to_lasting(&self, limit: u32) -> bool {
+    pub(crate) fn move_to_lasting(&self, limit: u32) -> bool {
         let moved = self.lasting.try_acquire(limit);
         if moved {
             self.brief.release();

@@ -52,7 +52,7 @@ impl AttemptOutcome {
 impl Origin {
     /// Name in events and explanations.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Local => "local",
             Self::Remote => "remote",

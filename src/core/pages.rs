@@ -50,7 +50,7 @@ impl Page {
 
 /// True if the request has neither an ID nor a query, which could make it far heavier than others for its page.
 #[must_use]
-pub fn is_plain(path: &str, query: Option<&str>) -> bool {
+pub(crate) fn is_plain(path: &str, query: Option<&str>) -> bool {
     query.is_none() && !path.split('/').any(is_id)
 }
 
@@ -102,20 +102,20 @@ impl QuickPages {
     }
 
     /// Records that a request for a quick page has had to wait at a second endpoint too.
-    pub fn moved_in_vain(&self, now: Moment) {
+    pub(crate) fn moved_in_vain(&self, now: Moment) {
         self.distrusted_until
             .store(now.plus(DISTRUST).as_nanos(), Ordering::Relaxed);
     }
 
     /// True if a quick page is not expected to be the cause of a silence, with which it would block the next endpoint.
     #[must_use]
-    pub fn are_trusted(&self, now: Moment) -> bool {
+    pub(crate) fn are_trusted(&self, now: Moment) -> bool {
         now.as_nanos() >= self.distrusted_until.load(Ordering::Relaxed)
     }
 
     /// Records that a client gave up on a page. One that was never answered counts as slow until it is.
     #[cold]
-    pub fn abandoned(&self, page: Page) {
+    pub(crate) fn abandoned(&self, page: Page) {
         if self.slowest(page).is_none() {
             self.slot(page.0)
                 .store(page.0 & PAGE | SLOWEST, Ordering::Relaxed);
@@ -124,7 +124,7 @@ impl QuickPages {
 
     /// True if the latest responses for the page came within half of `waited`.
     #[must_use]
-    pub fn is_quicker(&self, page: Page, waited: Duration) -> bool {
+    pub(crate) fn is_quicker(&self, page: Page, waited: Duration) -> bool {
         self.slowest(page).is_some_and(|slowest| waited / 2 >= slowest)
     }
 
@@ -138,7 +138,7 @@ impl QuickPages {
 
     /// True if the page is known, and `waited` is no unusual time for it.
     #[must_use]
-    pub fn is_slow(&self, page: Page, waited: Duration) -> bool {
+    pub(crate) fn is_slow(&self, page: Page, waited: Duration) -> bool {
         self.slowest(page).is_some_and(|slowest| waited / 2 < slowest)
     }
 

@@ -49,7 +49,7 @@ impl PanicSettings {
     /// True if `available` endpoints of `total` mean panic. The total is without those that were taken out on purpose; a
     /// cluster without any others is not in panic.
     #[must_use]
-    pub fn is_panic(&self, available: usize, total: usize) -> bool {
+    pub(crate) fn is_panic(&self, available: usize, total: usize) -> bool {
         total > 0 && available as f64 <= self.threshold * total as f64 + ROUNDING
     }
 

@@ -192,13 +192,13 @@ impl Detector {
 
     /// Mean and standard deviation of the intervals, in seconds.
     #[must_use]
-    pub const fn rhythm(&self) -> (f64, f64) {
+    pub(crate) const fn rhythm(&self) -> (f64, f64) {
         (self.mean, self.deviation)
     }
 
     /// Verdict of the last judgement.
     #[must_use]
-    pub const fn liveness(&self) -> Liveness {
+    pub(crate) const fn liveness(&self) -> Liveness {
         self.liveness
     }
 
@@ -255,17 +255,6 @@ impl Default for Detector {
 }
 
 impl Liveness {
-    /// Name in events and explanations.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Unknown => "unknown",
-            Self::Alive => "alive",
-            Self::Degraded => "degraded",
-            Self::Dead => "dead",
-        }
-    }
-
     const fn badness(self) -> u8 {
         match self {
             Self::Unknown | Self::Alive => 0,
@@ -277,7 +266,7 @@ impl Liveness {
 
 /// Phi of a silence that lies `y` standard deviations beyond the mean.
 #[must_use]
-pub fn phi(y: f64) -> f64 {
+pub(crate) fn phi(y: f64) -> f64 {
     if y < -5.0 {
         return 0.0;
     }
@@ -296,7 +285,7 @@ const WINDOW: usize = 200;
 const MIN_STD: Duration = Duration::from_millis(100);
 
 /// Number of beats in time that end a suspicion.
-pub const GOOD_BEATS: u32 = 2;
+pub(crate) const GOOD_BEATS: u32 = 2;
 
 /// Phi below which a beat is in time; with a fixed deadline any beat before it is.
 const FINE: f64 = 1.0;

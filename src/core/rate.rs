@@ -140,19 +140,19 @@ impl Bucket {
 
     /// Returns one request to the bucket, because another limit refused it. Otherwise one client's refused requests would
     /// use up a bucket that it shares with others.
-    pub fn put_back(&self, rate: &Rate) {
+    pub(crate) fn put_back(&self, rate: &Rate) {
         self.change(|full_at| full_at.saturating_sub(rate.interval));
     }
 
     /// Notes that at least `used` nanoseconds of the bucket are used, because others share it.
-    pub fn raise(&self, rate: &Rate, used: u64, now: Moment) {
+    pub(crate) fn raise(&self, rate: &Rate, used: u64, now: Moment) {
         let least = now.as_nanos().saturating_add(used.min(rate.tolerance));
         self.change(|full_at| full_at.max(least));
     }
 
     /// Translates the used part under `old` into the same number of requests under `new`. Called once when the rate of
     /// this key changes.
-    pub fn rescale(&self, old: &Rate, new: &Rate, now: Moment) {
+    pub(crate) fn rescale(&self, old: &Rate, new: &Rate, now: Moment) {
         let now = now.as_nanos();
         self.change(|full_at| {
             let debt = full_at.saturating_sub(now).min(old.tolerance);
@@ -164,7 +164,7 @@ impl Bucket {
 
     /// True if a request would be refused now. Takes nothing.
     #[must_use]
-    pub fn is_exhausted(&self, rate: &Rate, now: Moment) -> bool {
+    pub(crate) fn is_exhausted(&self, rate: &Rate, now: Moment) -> bool {
         // Ordering: Relaxed; a lone value.
         let used = self
             .full_at
@@ -175,7 +175,7 @@ impl Bucket {
 
     /// True if the bucket is full, so that forgetting it changes nothing.
     #[must_use]
-    pub fn is_full(&self, now: Moment) -> bool {
+    pub(crate) fn is_full(&self, now: Moment) -> bool {
         // Ordering: Relaxed; a lone value.
         self.full_at.load(Ordering::Relaxed) <= now.as_nanos()
     }
@@ -219,7 +219,7 @@ pub struct RetryAfter {
 impl RetryAfter {
     /// [`RetryAfter::wait`] for the header `Retry-After`: whole seconds, rounded up, at least one.
     #[must_use]
-    pub fn seconds(&self) -> u64 {
+    pub(crate) fn seconds(&self) -> u64 {
         self.wait
             .as_secs()
             .saturating_add(u64::from(self.wait.subsec_nanos() > 0))

@@ -15,7 +15,7 @@ use crate::moment::Moment;
 use crate::sync::{AtomicU32, AtomicU64, Ordering};
 
 /// Number of samples that are kept.
-pub const SIZE: usize = 64;
+pub(crate) const SIZE: usize = 64;
 /// Number of bits by which a moment is shortened: ticks of 1.05 ms, which last for 52 days.
 const TICK_BITS: u32 = 20;
 const EMPTY: u64 = 0;
@@ -30,7 +30,7 @@ pub struct Recent {
 
 /// Sorted copy of the samples that count.
 #[derive(Debug, Clone)]
-pub struct SortedSamples {
+pub(crate) struct SortedSamples {
     micros: [u32; SIZE],
     len: usize,
 }
@@ -63,7 +63,7 @@ impl Recent {
 
     /// Samples in the window before `now`.
     #[must_use]
-    pub fn view(&self, window: Duration, now: Moment) -> SortedSamples {
+    pub(crate) fn view(&self, window: Duration, now: Moment) -> SortedSamples {
         let now = tick(now);
         let most = u32::try_from(window.as_nanos() >> TICK_BITS).unwrap_or(u32::MAX);
         let mut view = SortedSamples {
@@ -108,19 +108,19 @@ impl Default for Recent {
 impl SortedSamples {
     /// Number of samples.
     #[must_use]
-    pub const fn len(&self) -> usize {
+    pub(crate) const fn len(&self) -> usize {
         self.len
     }
 
     /// True without samples.
     #[must_use]
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.len == 0
     }
 
     /// Least sample that at least `q` of all do not exceed; `None` without samples.
     #[must_use]
-    pub fn quantile(&self, q: f64) -> Option<Duration> {
+    pub(crate) fn quantile(&self, q: f64) -> Option<Duration> {
         let rank = (q.clamp(0.0, 1.0) * self.len as f64).ceil() as usize;
         let micros = self.micros[..self.len].get(rank.max(1) - 1)?;
         Some(Duration::from_micros(u64::from(*micros)))
@@ -128,7 +128,7 @@ impl SortedSamples {
 
     /// Number of samples above `bound`.
     #[must_use]
-    pub fn above(&self, bound: Duration) -> usize {
+    pub(crate) fn above(&self, bound: Duration) -> usize {
         let bound = u32::try_from(bound.as_micros()).unwrap_or(u32::MAX);
         self.len - self.micros[..self.len].partition_point(|micros| *micros <= bound)
     }

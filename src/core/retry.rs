@@ -89,7 +89,7 @@ impl RetryOn {
     /// The trigger under which a response is retried; none if it is to be kept.
     #[must_use]
     #[inline]
-    pub fn answer(&self, status: u16, grpc_status: Option<u8>) -> Option<RetryTrigger> {
+    pub(crate) fn answer(&self, status: u16, grpc_status: Option<u8>) -> Option<RetryTrigger> {
         if (self.gateway_error && matches!(status, 502..=504))
             || (self.server_error && status >= 500)
             || self.statuses.contains(&status)

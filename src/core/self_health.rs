@@ -42,7 +42,7 @@ impl Score {
     pub const SUSPENDING: Self = Self(4);
 
     /// Highest score.
-    pub const WORST: Self = Self(7);
+    pub(crate) const WORST: Self = Self(7);
 
     /// The score `value`, at most [`Score::WORST`].
     #[must_use]
@@ -83,7 +83,7 @@ impl Score {
 
     /// A number of failures in a row, raised by half of itself per point, rounded up.
     #[must_use]
-    pub const fn stretch_count(self, count: u32) -> u32 {
+    pub(crate) const fn stretch_count(self, count: u32) -> u32 {
         count.saturating_add(count.saturating_mul(self.0 as u32).div_ceil(2))
     }
 }

@@ -429,7 +429,7 @@ pub struct Overload {
 impl Overload {
     /// No danger.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             danger: AtomicU32::new(0),
             is_tight: AtomicU32::new(0),
@@ -525,7 +525,7 @@ const THRESHOLDS: [Threshold; 3] = [
 const HYSTERESIS: f64 = 0.05;
 
 /// Least time before a level falls.
-pub const DWELL: Duration = Duration::from_secs(1);
+pub(crate) const DWELL: Duration = Duration::from_secs(1);
 
 /// Time without use after which a connection may be closed to free its descriptor. Before, its next request is likely to
 /// be under way.

@@ -42,11 +42,11 @@ pub fn floor(total: f32, ramping: f32) -> f32 {
 }
 
 /// Factor at the beginning of the ramp.
-pub const LEAST: f32 = 0.1;
+pub(crate) const LEAST: f32 = 0.1;
 
 /// Largest multiple of its own share that an endpoint may get because of the ramps of others. A service that runs at
 /// 80 % of its capacity or its quota has no more to spare.
-pub const MOST: f32 = 1.25;
+pub(crate) const MOST: f32 = 1.25;
 
 #[cfg(test)]
 mod tests {

@@ -373,7 +373,7 @@ impl PlacesInUse {
     /// Least rate in bytes per second with which an upload keeps its place; `None` while there is room. Grows with the
     /// shortage, so that the slowest uploads end first, and the others continue if that is enough.
     #[must_use]
-    pub fn least_rate(&self) -> Option<u64> {
+    pub(crate) fn least_rate(&self) -> Option<u64> {
         let crowd = |(taken, limit): (u32, Option<u32>)| {
             let (taken, limit) = (u64::from(taken), u64::from(limit?.max(1)));
             let above_half = (2 * taken).checked_sub(limit).filter(|above| *above > 0)?;

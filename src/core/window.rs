@@ -21,7 +21,7 @@ const BUCKETS: usize = 10;
 
 /// Counts of the last period of a given length, shared by all workers.
 #[derive(Debug)]
-pub struct Window {
+pub(crate) struct Window {
     /// Nanoseconds of one bucket, at least 1.
     width: u64,
     /// Allocated with the first call.
@@ -58,7 +58,7 @@ pub struct SavedWindow {
 
 /// Result of one call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum CallResult {
+pub(crate) enum CallResult {
     /// Success in time.
     Good,
     /// Success, but slow.
@@ -70,7 +70,7 @@ pub enum CallResult {
 impl Window {
     /// An empty window over the last `length`.
     #[must_use]
-    pub fn new(length: Duration) -> Self {
+    pub(crate) fn new(length: Duration) -> Self {
         let nanos = u64::try_from(length.as_nanos()).unwrap_or(u64::MAX);
         Self {
             width: (nanos / BUCKETS as u64).max(1),
@@ -85,18 +85,18 @@ impl Window {
 
     /// Length of the window.
     #[must_use]
-    pub const fn length(&self) -> Duration {
+    pub(crate) const fn length(&self) -> Duration {
         Duration::from_nanos(self.width.saturating_mul(BUCKETS as u64))
     }
 
     /// True if the window is as long as a new one over `length`.
     #[must_use]
-    pub fn is_over(&self, length: Duration) -> bool {
+    pub(crate) fn is_over(&self, length: Duration) -> bool {
         self.width == Self::new(length).width
     }
 
     /// Counts one call that ended at `now`.
-    pub fn record(&self, sample: CallResult, now: Moment) {
+    pub(crate) fn record(&self, sample: CallResult, now: Moment) {
         let period = self.period(now);
         let bucket = &self.buckets.get_or_init(Box::default)[period as usize % BUCKETS];
         add(&bucket.total, period);
@@ -111,14 +111,14 @@ impl Window {
     ///
     /// A call being recorded meanwhile may be seen in the total and not yet among the failures.
     #[must_use]
-    pub fn counts(&self, now: Moment) -> WindowCounts {
+    pub(crate) fn counts(&self, now: Moment) -> WindowCounts {
         self.counts_of(self.length(), now)
     }
 
     /// Counts of the last `length` alone, rounded up to whole periods; the present one is still filling, so there are at
     /// least two.
     #[must_use]
-    pub fn counts_of(&self, length: Duration, now: Moment) -> WindowCounts {
+    pub(crate) fn counts_of(&self, length: Duration, now: Moment) -> WindowCounts {
         let nanos = u64::try_from(length.as_nanos()).unwrap_or(u64::MAX);
         let periods = nanos.div_ceil(self.width).clamp(2, BUCKETS as u64);
         let period = self.period(now);
@@ -135,7 +135,7 @@ impl Window {
 
     /// Content to hand to another process.
     #[must_use]
-    pub fn save(&self, now: Moment) -> SavedWindow {
+    pub(crate) fn save(&self, now: Moment) -> SavedWindow {
         let present = self.period(now);
         let periods = (0..BUCKETS as u32).filter_map(|age| {
             let period = present.wrapping_sub(age);
@@ -157,7 +157,7 @@ impl Window {
 
     /// A window with saved content. Periods before the origin of time and impossible values are dropped.
     #[must_use]
-    pub fn restored(saved: &SavedWindow, now: Moment) -> Self {
+    pub(crate) fn restored(saved: &SavedWindow, now: Moment) -> Self {
         let window = Self::new(saved.length);
         let present = window.period(now);
         for &[age, total, failed, slow] in &saved.periods {
@@ -184,7 +184,7 @@ impl Window {
     }
 
     /// Forgets all calls.
-    pub fn clear(&self) {
+    pub(crate) fn clear(&self) {
         for bucket in self.buckets() {
             for word in [&bucket.total, &bucket.failed, &bucket.slow] {
                 // Ordering: Relaxed; a call recorded meanwhile may count before or after.

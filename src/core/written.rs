@@ -82,7 +82,7 @@ impl AtomicKeys {
     /// Keys of the configuration that serves.
     #[must_use]
     #[inline]
-    pub fn get(&self) -> WrittenKeys {
+    pub(crate) fn get(&self) -> WrittenKeys {
         WrittenKeys(self.0.load(Ordering::Relaxed))
     }
 

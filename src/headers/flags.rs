@@ -22,7 +22,7 @@ impl HeaderFlags {
     /// `keep-alive`.
     pub const KEEP_ALIVE: Self = Self(1 << 5);
     /// `proxy-connection`.
-    pub const PROXY_CONNECTION: Self = Self(1 << 6);
+    pub(crate) const PROXY_CONNECTION: Self = Self(1 << 6);
     /// `te`.
     pub const TE: Self = Self(1 << 7);
     /// `transfer-encoding`.

@@ -51,12 +51,6 @@ impl Headers {
         map
     }
 
-    /// Like [`Headers::to_map_with`], into an existing map.
-    pub fn append_to(&self, map: &mut HeaderMap, except: HeaderFlags, unindexed: HeaderFlags) {
-        let text = Bytes::copy_from_slice(&self.text);
-        fill(map, &text, &self.places, except, unindexed);
-    }
-
     /// Map of these headers and the `added` ones, `except` those of some kinds. Values of `unindexed` kinds stay out of HPACK's table.
     pub fn to_map_with(&self, added: &Self, except: HeaderFlags, unindexed: HeaderFlags) -> HeaderMap {
         let mut map = HeaderMap::with_capacity(self.len() + added.len());

@@ -87,7 +87,7 @@ impl Epochs {
     ///
     /// # Errors
     /// The file cannot be written. The previous one still exists.
-    pub fn keep(&self, cluster: &Arc<str>, present: impl FnOnce() -> Durable) -> io::Result<()> {
+    pub(crate) fn keep(&self, cluster: &Arc<str>, present: impl FnOnce() -> Durable) -> io::Result<()> {
         let mut known = self.known.lock();
         let next = GroupRecord::of(&present());
         let before = known.insert(Arc::clone(cluster), next.clone());

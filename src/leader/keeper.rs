@@ -385,7 +385,7 @@ impl LeaderKeeper {
     }
 
     /// Adds the result of a question to the metrics.
-    pub fn count(&self, leadership: &Leadership, member: Member, result: LeaderProbe, now: Moment) {
+    pub(crate) fn count(&self, leadership: &Leadership, member: Member, result: LeaderProbe, now: Moment) {
         let view = &leadership.group.snapshot().view;
         let is_replica = view.leader_at(now).is_some_and(|leader| leader.member != member);
         let staleness = view.staleness(member, now);
@@ -531,7 +531,7 @@ impl LeaderKeeper {
     }
 
     /// Logs a change, and adds it to the events.
-    pub fn event(&self, from: &str, to: &str, reason: &str, evidence: String) {
+    pub(crate) fn event(&self, from: &str, to: &str, reason: &str, evidence: String) {
         self.control_cx.with(&self.cluster, |_, event_cx| {
             let event = event_cx.events.push(EventDetails {
                 kind: EventKind::Leader,
@@ -551,7 +551,7 @@ impl LeaderKeeper {
     }
 }
 
-pub const fn result_of(failure: &CheckOutcome) -> LeaderProbe {
+pub(crate) const fn result_of(failure: &CheckOutcome) -> LeaderProbe {
     match failure {
         CheckOutcome::Refused(_) => LeaderProbe::Refused,
         CheckOutcome::Timeout => LeaderProbe::Timeout,
@@ -562,7 +562,7 @@ pub const fn result_of(failure: &CheckOutcome) -> LeaderProbe {
 }
 
 /// The reason of a failure that points to the settings of the question.
-pub fn puzzle(question: &Question, failure: &CheckOutcome) -> Option<String> {
+pub(crate) fn puzzle(question: &Question, failure: &CheckOutcome) -> Option<String> {
     match failure {
         CheckOutcome::Unexpected(why) => Some(why.to_string()),
         CheckOutcome::Broken(why) if question.tls.is_some() => Some(why.to_string()),
@@ -570,7 +570,7 @@ pub fn puzzle(question: &Question, failure: &CheckOutcome) -> Option<String> {
     }
 }
 
-pub fn not_understood(member: &str, why: &str) -> SourceTrouble {
+pub(crate) fn not_understood(member: &str, why: &str) -> SourceTrouble {
     let remedy = "Check that this member is working, and that the preset, port, TLS settings and \
         credentials in `leader` are correct for it.";
     SourceTrouble::new(member, &format!("does not report its role: {why}"), remedy)
@@ -597,7 +597,7 @@ fn has_asked_all(turns: &LastQueries, databases: Option<&Databases>, registries:
 }
 
 /// Interval between two requests to a member.
-pub fn every(leadership: &Leadership) -> Duration {
+pub(crate) fn every(leadership: &Leadership) -> Duration {
     if leadership.group.is_polled_fast() {
         return AWAITED.min(leadership.sources.interval);
     }
@@ -605,7 +605,7 @@ pub fn every(leadership: &Leadership) -> Duration {
 }
 
 /// The interval while no request waits for an answer.
-pub fn unawaited(leadership: &Leadership) -> Duration {
+pub(crate) fn unawaited(leadership: &Leadership) -> Duration {
     match leadership.group.snapshot().view.phase {
         GroupPhase::Steady => leadership.sources.interval,
         GroupPhase::NoLeader
@@ -645,7 +645,7 @@ async fn ask(id: u64, target: CheckTarget, question: Question, timeout: Duration
 }
 
 /// Sends the request for the role to an endpoint.
-pub async fn put(
+pub(crate) async fn put(
     target: &CheckTarget,
     question: &Question,
     token: Option<&HeaderValue>,
@@ -682,7 +682,7 @@ pub async fn put(
 }
 
 /// Interval while a request is waiting for the result.
-pub const AWAITED: Duration = Duration::from_millis(10);
+pub(crate) const AWAITED: Duration = Duration::from_millis(10);
 /// Shortest pause, which prevents a busy loop, and longest pause, after which everything is checked again.
 const LEAST_PAUSE: Duration = Duration::from_millis(1);
 const MOST_PAUSE: Duration = Duration::from_secs(60);

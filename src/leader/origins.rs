@@ -29,23 +29,23 @@ const VERSION: u32 = 1;
 #[derive(Debug, Default)]
 pub struct Origins {
     /// None without a state file.
-    pub path: Option<PathBuf>,
+    pub(crate) path: Option<PathBuf>,
     known: Mutex<BTreeMap<Arc<str>, Origin>>,
     /// Content of the file. Locked during a write, so that an older state cannot overtake a newer one.
     saved: Mutex<BTreeMap<Arc<str>, Origin>>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub(crate) struct Origin {
     /// The [`listed`] members of the last configuration.
-    pub listed: BTreeSet<String>,
+    pub(crate) listed: BTreeSet<String>,
     /// Time at which this process has changed them.
     #[serde(skip)]
-    pub listed_at: Moment,
+    pub(crate) listed_at: Moment,
     /// Those that were listed when the identity of the cluster was last confirmed, without foreign ones.
-    pub confirmed: BTreeSet<String>,
+    pub(crate) confirmed: BTreeSet<String>,
     /// Registry in which this proxy has last elected.
-    pub registry: Option<RegistryPlace>,
+    pub(crate) registry: Option<RegistryPlace>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -81,12 +81,12 @@ impl Origins {
         })
     }
 
-    pub fn all(&self) -> BTreeMap<Arc<str>, Origin> {
+    pub(crate) fn all(&self) -> BTreeMap<Arc<str>, Origin> {
         self.known.lock().clone()
     }
 
     /// Reads or changes an origin in memory.
-    pub fn with<T>(&self, cluster: &Arc<str>, change: impl FnOnce(&mut Origin) -> T) -> T {
+    pub(crate) fn with<T>(&self, cluster: &Arc<str>, change: impl FnOnce(&mut Origin) -> T) -> T {
         change(self.known.lock().entry(Arc::clone(cluster)).or_default())
     }
 
@@ -138,7 +138,7 @@ impl Origins {
 }
 
 /// The endpoints of a cluster as they are written, or their source. Addresses behind these change without an operator.
-pub fn listed(cluster: &Cluster, plan: &Plan) -> BTreeSet<String> {
+pub(crate) fn listed(cluster: &Cluster, plan: &Plan) -> BTreeSet<String> {
     let Some(task) = plan.discovery.iter().find(|task| task.cluster == cluster.name) else {
         return cluster
             .endpoints
@@ -182,7 +182,7 @@ pub fn listed(cluster: &Cluster, plan: &Plan) -> BTreeSet<String> {
 }
 
 /// An endpoint in front of a database stands for that database.
-pub fn member_name(labels: &BTreeMap<String, String>, address: &impl ToString) -> String {
+pub(crate) fn member_name(labels: &BTreeMap<String, String>, address: &impl ToString) -> String {
     labels
         .get(DATABASE_LABEL)
         .cloned()

@@ -22,19 +22,19 @@ use bellwether_snapshot::Snapshot;
 use bellwether_snapshot::compile::Plan;
 
 /// History that outlives the task of an election.
-pub type LastElected = Arc<Mutex<ElectionHistory>>;
+pub(crate) type LastElected = Arc<Mutex<ElectionHistory>>;
 
 #[derive(Default)]
-pub struct ElectionHistory {
+pub(crate) struct ElectionHistory {
     /// Registry in which this proxy has last taken part.
     registry: Option<Registry>,
     /// Lease with the highest epoch that it has seen in any.
-    pub lease: Option<ElectedLease>,
+    pub(crate) lease: Option<ElectedLease>,
 }
 
 impl ElectionHistory {
     /// Remembers a lease, unless a later one is known.
-    pub fn note(&mut self, lease: &ElectedLease) {
+    pub(crate) fn note(&mut self, lease: &ElectedLease) {
         let is_later = |known: &ElectedLease| known.epoch.term > lease.epoch.term;
         if !self.lease.as_ref().is_some_and(is_later) {
             self.lease = Some(lease.clone());

@@ -13,7 +13,7 @@ pub enum CookieScope {
 
 impl CookieScope {
     /// Value of `Set-Cookie` for the whole host, which scripts cannot read.
-    pub fn set_cookie(self, name: &str, value: &str, max_age: u64) -> Option<http::HeaderValue> {
+    pub(crate) fn set_cookie(self, name: &str, value: &str, max_age: u64) -> Option<http::HeaderValue> {
         let scope = match self {
             Self::Plain => "SameSite=Lax",
             Self::Secure => "SameSite=Lax; Secure",

@@ -76,7 +76,7 @@ pub fn is_preflight(method: &Method, request: &Headers) -> bool {
 
 impl CorsRules {
     /// True if pages of every origin get the same response. Browsers refuse that for requests with cookies.
-    pub fn is_public(&self) -> bool {
+    pub(crate) fn is_public(&self) -> bool {
         self.origins.iter().any(|origin| origin == "*") && !self.credentials
     }
 

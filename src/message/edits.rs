@@ -144,7 +144,7 @@ impl HeaderEdits {
     }
 
     /// Applies the edits.
-    pub fn apply(&self, headers: &mut impl AnyHeaders, values: &TemplateValues<'_>) {
+    pub(crate) fn apply(&self, headers: &mut impl AnyHeaders, values: &TemplateValues<'_>) {
         self.apply_with(headers, values, RequestValues::none());
     }
 

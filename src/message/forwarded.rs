@@ -452,7 +452,7 @@ impl Hop {
     }
 
     /// Address of the peer.
-    pub const fn peer(&self) -> IpAddr {
+    pub(crate) const fn peer(&self) -> IpAddr {
         self.address
     }
 

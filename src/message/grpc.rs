@@ -13,11 +13,11 @@ use http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use http::{Response, StatusCode};
 
 /// `grpc-status`.
-pub const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
+pub(crate) const GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 /// `grpc-message`.
 pub const GRPC_MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 /// `grpc-timeout`.
-pub const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
+pub(crate) const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// Names of the codes, by number.
 const NAMES: [&str; 17] = [
@@ -48,7 +48,7 @@ impl GrpcCode {
     /// Success (0).
     pub const OK: Self = Self(0);
     /// Unknown error (2), also the result of a call without a status.
-    pub const UNKNOWN: Self = Self(2);
+    pub(crate) const UNKNOWN: Self = Self(2);
 
     /// Code with this number; an invalid number is `UNKNOWN`.
     pub const fn new(number: u8) -> Self {
@@ -56,7 +56,7 @@ impl GrpcCode {
     }
 
     /// Parses a name, in upper or lower case, or a number: `grpc_status` of a direct response.
-    pub fn parse(written: &str) -> Option<Self> {
+    pub(crate) fn parse(written: &str) -> Option<Self> {
         let by_name = (0..)
             .zip(NAMES)
             .find(|(_, name)| name.eq_ignore_ascii_case(written))
@@ -77,7 +77,7 @@ impl GrpcCode {
     }
 
     /// Result of a call whose response was not gRPC ("HTTP to gRPC status code mapping").
-    pub const fn from_http(status: StatusCode) -> Self {
+    pub(crate) const fn from_http(status: StatusCode) -> Self {
         Self(match status.as_u16() {
             400 => 13,
             401 => 16,
@@ -145,7 +145,7 @@ pub fn is_grpc(headers: &impl AnyHeaders) -> bool {
 }
 
 /// Creates a response without messages, with the result in the header section.
-pub fn trailers_only(code: GrpcCode, message: &str) -> Response<Bytes> {
+pub(crate) fn trailers_only(code: GrpcCode, message: &str) -> Response<Bytes> {
     let mut response = Response::new(Bytes::new());
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -162,7 +162,7 @@ pub fn write_to(code: GrpcCode, message: &str, fields: &mut HeaderMap) {
 }
 
 /// Percent-encodes a message: bytes from space to `~`, except `%`, stay unchanged.
-pub fn encode_message(message: &str) -> HeaderValue {
+pub(crate) fn encode_message(message: &str) -> HeaderValue {
     const KEEP: percent_encoding::AsciiSet = percent_encoding::CONTROLS.add(b'%');
     let encoded = percent_encoding::utf8_percent_encode(message, &KEEP).to_string();
     // The rest is printable ASCII.

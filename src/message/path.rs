@@ -135,7 +135,7 @@ pub struct Spellings<'a> {
 
 impl<'a> Spellings<'a> {
     /// Part of the forwarded path after a prefix of the normalised one.
-    pub fn behind(&self, prefix: &str) -> &'a str {
+    pub(crate) fn behind(&self, prefix: &str) -> &'a str {
         // Without dot segments, both forms have the same segments in the same order.
         let segments = prefix.matches('/').count();
         let end = self.sent.match_indices('/').nth(segments);
@@ -166,7 +166,7 @@ impl<'a> From<&'a str> for Spellings<'a> {
 ///
 /// # Errors
 /// As [`normalise`].
-pub fn forwardable(path: &str) -> Result<Cow<'_, str>, PathError> {
+pub(crate) fn forwardable(path: &str) -> Result<Cow<'_, str>, PathError> {
     let one = normalise(path)?;
     if matches!(one, Cow::Borrowed(_)) {
         return Ok(one);
@@ -188,7 +188,7 @@ pub(super) fn single_start(mut path: String) -> String {
 ///
 /// # Errors
 /// The request is to be answered with 400.
-pub fn check_query(query: &str) -> Result<(), PathError> {
+pub(crate) fn check_query(query: &str) -> Result<(), PathError> {
     // Quotes, backslashes and braces are invalid in a query but common, and no rule of this proxy depends on them.
     if query.bytes().all(|byte| byte.is_ascii_graphic() && byte != b'#') {
         Ok(())

@@ -32,9 +32,9 @@ pub enum ProtobufValue<'a> {
 #[derive(Clone, Copy, Debug)]
 pub struct ProtobufField<'a> {
     /// Field number.
-    pub number: u64,
+    pub(crate) number: u64,
     /// Field value.
-    pub value: ProtobufValue<'a>,
+    pub(crate) value: ProtobufValue<'a>,
 }
 
 /// Iterator over the fields of one message, in order; ends after the first error.

@@ -239,7 +239,11 @@ impl Redirect {
 
     /// Creates the address for `location`. `None` for a request without a host, when only a complete address would lead
     /// elsewhere.
-    pub fn location(&self, asked: &RedirectedRequest<'_>, values: &TemplateValues<'_>) -> Option<String> {
+    pub(crate) fn location(
+        &self,
+        asked: &RedirectedRequest<'_>,
+        values: &TemplateValues<'_>,
+    ) -> Option<String> {
         self.location_with(asked, values, RequestValues::none())
     }
 
@@ -297,7 +301,7 @@ impl Redirect {
     }
 
     /// Creates the response; `None` as for [`Redirect::location`].
-    pub fn response(
+    pub(crate) fn response(
         &self,
         asked: &RedirectedRequest<'_>,
         values: &TemplateValues<'_>,

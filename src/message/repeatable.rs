@@ -50,7 +50,7 @@ pub fn is_idempotent(method: &Method) -> bool {
 }
 
 /// True for GET, HEAD, OPTIONS and TRACE, which request no change (RFC 9110 section 9.2.1).
-pub fn is_safe(method: &Method) -> bool {
+pub(crate) fn is_safe(method: &Method) -> bool {
     matches!(
         *method,
         Method::GET | Method::HEAD | Method::OPTIONS | Method::TRACE

@@ -136,7 +136,7 @@ impl<'a> ErrorReply<'a> {
     }
 
     /// HTTP status of the response.
-    pub fn status(&self) -> StatusCode {
+    pub(crate) fn status(&self) -> StatusCode {
         let by_reason =
             || StatusCode::from_u16(self.reason.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
         self.status.unwrap_or_else(by_reason)

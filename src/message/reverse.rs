@@ -30,7 +30,7 @@ pub struct ReplacedPrefix<'a> {
 
 impl<'a> ReplacedPrefix<'a> {
     /// The client's prefix `public`, which the service sees as `private`.
-    pub fn new(public: &'a str, private: &'a str) -> Self {
+    pub(crate) fn new(public: &'a str, private: &'a str) -> Self {
         Self {
             public: public.trim_end_matches('/'),
             private: private.trim_end_matches('/'),

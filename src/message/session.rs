@@ -95,7 +95,7 @@ impl Keyring {
     ///
     /// # Errors
     /// The reason why the token is not accepted.
-    pub fn open(&self, text: &[u8], now: u32) -> Result<Token, Unbelieved> {
+    pub(crate) fn open(&self, text: &[u8], now: u32) -> Result<Token, Unbelieved> {
         let signed = Token::decode(text).map_err(Unbelieved::Refused)?;
         let mut known = self.keys.iter().filter(|key| key.id == signed.token.key);
         let is_ours =

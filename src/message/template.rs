@@ -33,7 +33,7 @@ pub enum TemplateField {
 
 impl TemplateField {
     /// All fields, for messages and completion.
-    pub const ALL: [Self; 8] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::ClientIp,
         Self::Host,
         Self::Path,
@@ -75,7 +75,7 @@ pub struct TemplateValues<'a> {
 
 /// Compiled template.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Template(Box<[TemplatePart]>);
+pub(crate) struct Template(Box<[TemplatePart]>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum TemplatePart {
@@ -202,7 +202,7 @@ impl Template {
     ///
     /// # Errors
     /// A name in braces (lower-case letters, digits and `_`) is not a field.
-    pub fn compile(text: &str) -> Result<Self, UnknownField> {
+    pub(crate) fn compile(text: &str) -> Result<Self, UnknownField> {
         let mut builder = TemplateBuilder::default();
         builder.parse(text, |_| None)?;
         Ok(builder.finish())
@@ -224,7 +224,7 @@ impl Template {
 
     /// Makes the template encode its values for their spots in this kind of text.
     #[must_use]
-    pub fn in_syntax(mut self, syntax: Syntax) -> Self {
+    pub(crate) fn in_syntax(mut self, syntax: Syntax) -> Self {
         let mut scanner = SpotScanner::new(syntax, self.0.iter().map(TemplatePart::text));
         for index in 0..self.0.len() {
             if let TemplatePart::Value(source, _) = &self.0[index] {
@@ -250,7 +250,7 @@ impl Template {
     }
 
     /// Text of a template without fields.
-    pub fn as_literal(&self) -> Option<&str> {
+    pub(crate) fn as_literal(&self) -> Option<&str> {
         match &*self.0 {
             [] => Some(""),
             [TemplatePart::Text(text)] => Some(text),
@@ -259,7 +259,7 @@ impl Template {
     }
 
     /// True if the template contains a field. One that is known only after an endpoint was chosen must be filled in late.
-    pub fn uses(&self, field: TemplateField) -> bool {
+    pub(crate) fn uses(&self, field: TemplateField) -> bool {
         self.0.iter().any(
             |part| matches!(part, TemplatePart::Value(source, _) if *source == ValueSource::Field(field)),
         )
@@ -270,7 +270,7 @@ impl Template {
     }
 
     /// Fills in the fields.
-    pub fn render(&self, values: &TemplateValues<'_>) -> String {
+    pub(crate) fn render(&self, values: &TemplateValues<'_>) -> String {
         self.render_with(values, RequestValues::none(), &[])
     }
 
@@ -284,11 +284,6 @@ impl Template {
         let mut out = String::with_capacity(64);
         self.write(values, more, captures, &mut out);
         out
-    }
-
-    /// Fills in the fields and appends the result to `out`.
-    pub fn render_into(&self, values: &TemplateValues<'_>, out: &mut String) {
-        self.write(values, RequestValues::none(), &[], out);
     }
 
     fn write(&self, values: &TemplateValues<'_>, more: &RequestValues, captures: &[&str], out: &mut String) {

@@ -23,7 +23,7 @@ pub struct TraceContext {
 
 impl TraceContext {
     /// Parses a `traceparent`; unknown versions are parsed like version 00, as the recommendation asks.
-    pub fn parse(value: &[u8]) -> Option<Self> {
+    pub(crate) fn parse(value: &[u8]) -> Option<Self> {
         // version "-" trace-id "-" parent-id "-" flags: 2 + 32 + 16 + 2 digits and three dashes.
         let (known, beyond) = value.split_at_checked(55)?;
         let version = &known[..2];
@@ -54,12 +54,12 @@ impl TraceContext {
     }
 
     /// Id of the client's span: 16 hex digits, lower case.
-    pub fn parent_id(&self) -> &str {
+    pub(crate) fn parent_id(&self) -> &str {
         std::str::from_utf8(&self.parent_id).unwrap_or_default()
     }
 
     /// True if the client recorded the trace.
-    pub const fn is_sampled(&self) -> bool {
+    pub(crate) const fn is_sampled(&self) -> bool {
         self.sampled
     }
 }

@@ -152,7 +152,7 @@ impl UserFile {
     }
 
     /// Takes over the right passwords that an earlier version of the file remembers, for users whose line is the same.
-    pub fn inherit(&mut self, before: &Self) {
+    pub(crate) fn inherit(&mut self, before: &Self) {
         self.key = before.key.clone();
         let users = Users::after(self.current.load().by_name.clone(), &before.current.load());
         self.current.store(users);

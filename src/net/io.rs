@@ -325,7 +325,7 @@ impl Io {
     ///
     /// # Errors
     /// A broken TLS session or a failed socket; for a socket the next read would return the same error.
-    pub async fn readable(&mut self) -> io::Result<()> {
+    pub(crate) async fn readable(&mut self) -> io::Result<()> {
         match &self.0 {
             IoKind::Tcp(stream) => return stream.readable().await,
             IoKind::Unix(stream) => return stream.readable().await,

@@ -108,7 +108,7 @@ impl ConnectOptions {
     ///
     /// # Errors
     /// The error of the kernel; it can be any after a reset by the peer, and the connection is dead then anyway.
-    pub fn apply(&self, stream: &impl AsFd) -> io::Result<()> {
+    pub(crate) fn apply(&self, stream: &impl AsFd) -> io::Result<()> {
         let socket = SockRef::from(stream);
         if self.nodelay {
             socket.set_tcp_nodelay(true)?;
@@ -459,9 +459,9 @@ pub fn is_exhausted(error: &io::Error) -> bool {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Holder {
     /// Process id.
-    pub pid: u32,
+    pub(crate) pid: u32,
     /// Short name, as shown by `ps`.
-    pub name: String,
+    pub(crate) name: String,
 }
 
 impl fmt::Display for Holder {

@@ -71,9 +71,6 @@ impl Catalog {
     /// A much cheaper query, whose one value changes when the result of [`Self::DEFINITIONS`] may have.
     pub const FINGERPRINT: &str = include_str!("fingerprint.sql");
 
-    /// The query whose rows are to be [added](Self::add). It marks more names than [`Self::DEFINITIONS`].
-    pub const QUERY: &str = include_str!("released.sql");
-
     /// Like [`Self::DEFINITIONS`], but without tables and views, which take most of the time in a large database.
     #[must_use]
     pub fn functions_query() -> String {

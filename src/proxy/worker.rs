@@ -55,7 +55,7 @@ pub struct Worker {
 
 impl Worker {
     /// Time since 1970 at `now`; the clocks are compared once a second.
-    pub fn since_epoch(&self, now: Moment) -> Duration {
+    pub(crate) fn since_epoch(&self, now: Moment) -> Duration {
         const COMPARE_AFTER: Duration = Duration::from_secs(1);
         let (offset, compared) = self.wall.get();
         if offset != Duration::ZERO && now.since(compared) < COMPARE_AFTER {

@@ -42,13 +42,6 @@ impl RaftClient {
         &self.links.settings
     }
 
-    /// True if both clients ask the same voter of one fleet.
-    pub fn shares_a_voter(&self, other: &Self) -> bool {
-        let (own, other) = (&self.links.settings, &other.links.settings);
-        let is_shared = |(name, address)| other.voters.get(name) == Some(address);
-        own.fleet == other.fleet && own.voters.iter().any(is_shared)
-    }
-
     /// Creates a client, which connects when it is first used and begins with the voter named `nearest`.
     pub fn new(settings: RaftSettings, nearest: Option<&str>) -> Self {
         let nearest = settings

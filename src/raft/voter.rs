@@ -42,18 +42,6 @@ impl Voter {
         VoterFile::open(&settings.file, &settings.name).map(drop)
     }
 
-    /// Starts the voter, which calls `on_change` from its thread.
-    ///
-    /// # Errors
-    /// The system has no thread or descriptor left.
-    pub fn start(
-        settings: VoterSettings,
-        socket: BoundSocket,
-        on_change: Box<dyn FnMut(&VoterChange) + Send>,
-    ) -> io::Result<Self> {
-        Self::start_joinable(settings, socket, on_change).map(|(voter, _)| voter)
-    }
-
     /// Like [`Self::start`], and also returns the thread, which ends when the voter is dropped.
     pub fn start_joinable(
         settings: VoterSettings,

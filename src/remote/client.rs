@@ -110,13 +110,13 @@ impl ResponseBody {
     }
 
     /// Reads the end of the body, and gives the connection back for another request.
-    pub async fn finish(mut self) -> Result<Client, RemoteError> {
+    pub(crate) async fn finish(mut self) -> Result<Client, RemoteError> {
         whole(&mut self.body, 0).await?;
         Ok(self.client)
     }
 
     /// True if the next line exceeds [`MOST`].
-    pub const fn is_too_long(&self) -> bool {
+    pub(crate) const fn is_too_long(&self) -> bool {
         self.searched > MOST
     }
 
@@ -126,7 +126,7 @@ impl ResponseBody {
     }
 
     /// The same for lines of up to `most` bytes.
-    pub async fn next_within(&mut self, most: usize) -> Result<Bytes, RemoteError> {
+    pub(crate) async fn next_within(&mut self, most: usize) -> Result<Bytes, RemoteError> {
         loop {
             if let Some(end) = memchr::memchr(b'\n', &self.read[self.searched..]) {
                 let line = self.read.split_to(self.searched + end + 1);

@@ -40,7 +40,7 @@ pub struct GrpcReply {
 
 /// Part of a response.
 #[derive(Debug)]
-pub enum GrpcItem {
+pub(crate) enum GrpcItem {
     /// An encoded message.
     Message(Bytes),
     /// The end, with the fields that should have the status.
@@ -48,8 +48,7 @@ pub enum GrpcItem {
 }
 
 /// Response to a call. Dropping it closes the connection.
-#[expect(missing_debug_implementations, reason = "the buffer can hold a private key")]
-pub struct GrpcStream {
+pub(crate) struct GrpcStream {
     body: Http2Body,
     /// The head, if it has a status and so is the whole response.
     only_head: Option<HeaderMap>,
@@ -59,7 +58,7 @@ pub struct GrpcStream {
 
 impl Call<'_> {
     /// Begins the call on an open connection to `host`.
-    pub async fn stream(self, io: Io, host: &str, is_tls: bool) -> Result<GrpcStream, RemoteError> {
+    pub(crate) async fn stream(self, io: Io, host: &str, is_tls: bool) -> Result<GrpcStream, RemoteError> {
         let mut request = Request::post(http2::uri(host, is_tls, self.path)?)
             .header(CONTENT_TYPE, "application/grpc")
             .header(TE, "trailers")
@@ -107,7 +106,7 @@ impl Call<'_> {
 
 impl GrpcStream {
     /// Waits for the next part. Dropping the future loses nothing.
-    pub async fn next(&mut self) -> Result<GrpcItem, RemoteError> {
+    pub(crate) async fn next(&mut self) -> Result<GrpcItem, RemoteError> {
         if let Some(fields) = self.only_head.take() {
             return Ok(GrpcItem::End(fields));
         }

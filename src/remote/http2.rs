@@ -58,7 +58,7 @@ impl Http2Body {
     }
 
     /// Trailers after the end of the body; empty if there are none.
-    pub async fn trailers(&mut self) -> Result<HeaderMap, RemoteError> {
+    pub(crate) async fn trailers(&mut self) -> Result<HeaderMap, RemoteError> {
         Ok(self.body.trailers().await?.unwrap_or_default())
     }
 }

@@ -113,7 +113,7 @@ fn in_cluster() -> Result<Url, String> {
 }
 
 /// Value of `Authorization` for the token in a file.
-pub async fn bearer(file: &Path) -> Result<HeaderValue, String> {
+pub(crate) async fn bearer(file: &Path) -> Result<HeaderValue, String> {
     let token = text(file)
         .await
         .map_err(|error| match file.starts_with(SERVICE_ACCOUNT) {

@@ -82,7 +82,7 @@ impl RedisConnection {
     }
 
     /// Waits until the server or the network has ended the connection.
-    pub async fn ended(&mut self) {
+    pub(crate) async fn ended(&mut self) {
         while self.working.join_next().await.is_some() {}
     }
 }

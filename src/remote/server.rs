@@ -30,7 +30,7 @@ pub struct Server {
 
 impl Server {
     /// Opens a connection, with TLS if the server has it.
-    pub async fn connect(&self) -> Result<Io, RemoteError> {
+    pub(crate) async fn connect(&self) -> Result<Io, RemoteError> {
         secure(
             dial(&self.url.address()).await?,
             self.tls.as_deref(),
@@ -54,7 +54,7 @@ impl Server {
     }
 
     /// True if both have one host and port.
-    pub fn is_at(&self, other: &Self) -> bool {
+    pub(crate) fn is_at(&self, other: &Self) -> bool {
         self.url.host == other.url.host && self.url.port == other.url.port
     }
 }

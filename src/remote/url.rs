@@ -52,7 +52,7 @@ pub enum UrlError {
 
 impl Url {
     /// Parses a URL with any of the four schemes.
-    pub fn parse(text: &str) -> Result<Self, UrlError> {
+    pub(crate) fn parse(text: &str) -> Result<Self, UrlError> {
         let uri = text.parse::<Uri>();
         let uri = uri.map_err(|error| UrlError::Syntax(error.to_string()))?;
         let (is_grpc, is_tls, usual_port) = match uri.scheme_str() {
@@ -123,7 +123,7 @@ impl Url {
     }
 
     /// Scheme as written.
-    pub const fn scheme(&self) -> &'static str {
+    pub(crate) const fn scheme(&self) -> &'static str {
         match (self.is_grpc, self.is_tls) {
             (false, false) => "http",
             (false, true) => "https",

@@ -13,7 +13,7 @@ use bellwether_net::Address;
 use bellwether_net::tls::{Svid, SvidUpdate};
 
 /// Greatest length of a message in bytes; the default of gRPC.
-pub const MAX_MESSAGE: usize = 4 << 20;
+pub(crate) const MAX_MESSAGE: usize = 4 << 20;
 
 /// Reason why a stream has no further SVID.
 #[derive(Debug, thiserror::Error)]

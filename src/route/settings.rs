@@ -374,7 +374,7 @@ impl MatchSettings {
 
     /// True if the condition on the client's address holds.
     #[inline]
-    pub fn client_ip_matches(&self, client: IpAddr) -> bool {
+    pub(crate) fn client_ip_matches(&self, client: IpAddr) -> bool {
         self.client_ip.is_empty() || self.client_ip.iter().any(|entry| entry.contains(client))
     }
 }

@@ -86,10 +86,10 @@ pub enum AllowedNetworks {
 
 impl AllowedNetworks {
     /// Length up to which a list stays as written, because reading it is as quick as a search.
-    pub const SHORT: usize = 32;
+    pub(crate) const SHORT: usize = 32;
 
     /// Admits the clients that one of these entries has.
-    pub fn new(entries: Vec<Addresses>) -> Self {
+    pub(crate) fn new(entries: Vec<Addresses>) -> Self {
         if entries.len() <= Self::SHORT {
             return Self::Short(entries.into());
         }

@@ -22,21 +22,21 @@ use bellwether_remote::discovery::DiscoveredEndpoint;
 
 /// All properties of a cluster except its members.
 #[derive(Debug, Clone)]
-pub struct Blueprint {
+pub(crate) struct Blueprint {
     /// Name of the cluster.
-    pub name: Arc<str>,
+    pub(crate) name: Arc<str>,
     /// Settings.
-    pub settings: Arc<ClusterSettings>,
+    pub(crate) settings: Arc<ClusterSettings>,
     /// Policy of the load balancer.
-    pub policy: BalancePolicy,
+    pub(crate) policy: BalancePolicy,
     /// TLS towards endpoints.
-    pub tls: Option<Arc<ClientTls>>,
+    pub(crate) tls: Option<Arc<ClientTls>>,
     /// See [`Cluster::transport`].
-    pub transport: u64,
+    pub(crate) transport: u64,
     /// Circuit breakers that every endpoint has.
-    pub guards: Arc<[BreakerSpec]>,
+    pub(crate) guards: Arc<[BreakerSpec]>,
     /// See [`Cluster::leadership`].
-    pub leadership: Option<Arc<Leadership>>,
+    pub(crate) leadership: Option<Arc<Leadership>>,
 }
 
 compare!(Blueprint {
@@ -46,7 +46,7 @@ compare!(Blueprint {
 
 impl Blueprint {
     /// Blueprint of an existing cluster.
-    pub fn of(cluster: &Cluster) -> Self {
+    pub(crate) fn of(cluster: &Cluster) -> Self {
         Self {
             name: Arc::clone(&cluster.name),
             settings: Arc::clone(&cluster.settings),
@@ -62,7 +62,7 @@ impl Blueprint {
     /// the proxy itself has just started, new endpoints get their full share, because there are no others to take it.
     ///
     /// Returns `running` if the new cluster would be the same.
-    pub fn assemble(
+    pub(crate) fn assemble(
         &self,
         members: &[DiscoveredEndpoint],
         running: Option<&Arc<Cluster>>,

@@ -35,7 +35,7 @@ struct Rule {
 
 impl CallerRules {
     /// Adds a rule at the end of a set.
-    pub fn add(&mut self, set: &str, conditions: MatchSettings, peers: Option<Vec<IdPattern>>) {
+    pub(crate) fn add(&mut self, set: &str, conditions: MatchSettings, peers: Option<Vec<IdPattern>>) {
         let mut loose = MatchSettings {
             is_guard: true,
             ..conditions.clone()

@@ -35,7 +35,7 @@ pub struct DestinationRoutes {
 
 impl DestinationRoutes {
     /// For an outbound listener, with the `match.service` of each route.
-    pub fn outbound(services: Vec<Vec<String>>, namespace: Option<String>) -> Self {
+    pub(crate) fn outbound(services: Vec<Vec<String>>, namespace: Option<String>) -> Self {
         Self {
             services,
             namespace,
@@ -44,7 +44,7 @@ impl DestinationRoutes {
     }
 
     /// For an inbound listener whose rules name these ports.
-    pub fn inbound(rule_ports: Vec<u16>) -> Self {
+    pub(crate) fn inbound(rule_ports: Vec<u16>) -> Self {
         Self {
             rule_ports,
             ..Self::default()

@@ -18,13 +18,13 @@ pub struct FailureWhen {
     grpc: u32,
     written: WrittenKeys,
     /// Response time above which a success counts as slow.
-    pub slower_than: Option<Duration>,
+    pub(crate) slower_than: Option<Duration>,
 }
 
 impl FailureWhen {
     /// Adds the keys that are written about the route's reaction to failures.
     #[must_use]
-    pub const fn with_written(mut self, written: WrittenKeys) -> Self {
+    pub(crate) const fn with_written(mut self, written: WrittenKeys) -> Self {
         self.written = written;
         self
     }
@@ -36,7 +36,7 @@ impl FailureWhen {
     }
 
     /// Creates rules from inclusive ranges of statuses and from gRPC codes that are failures.
-    pub fn new(
+    pub(crate) fn new(
         statuses: impl IntoIterator<Item = (u16, u16)>,
         grpc: impl IntoIterator<Item = u8>,
         slower_than: Option<Duration>,

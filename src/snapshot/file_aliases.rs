@@ -73,7 +73,7 @@ pub struct FileAlias {
 
 impl ServedFolders {
     /// None if no restriction can tell two URLs of a file apart. `resolve` gives the real path of a folder.
-    pub fn new<'a>(
+    pub(crate) fn new<'a>(
         mut routes: impl Iterator<Item = (&'a Arc<Route>, &'a MatchSettings)> + Clone,
         resolve: impl Fn(&Path) -> Option<PathBuf>,
     ) -> Option<Self> {

@@ -207,6 +207,6 @@ impl Snapshot {
 }
 
 /// Indices of clusters with these names, in this order.
-pub fn ids_by_name(names: impl Iterator<Item = Arc<str>>) -> Arc<BTreeMap<Arc<str>, ClusterId>> {
+pub(crate) fn ids_by_name(names: impl Iterator<Item = Arc<str>>) -> Arc<BTreeMap<Arc<str>, ClusterId>> {
     Arc::new(names.zip((0..).map(ClusterId)).collect())
 }

@@ -43,8 +43,8 @@ pub struct Postgres {
 /// The sizes that are configured for one role or database.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PoolSizes {
-    pub size: Option<usize>,
-    pub min_size: Option<usize>,
+    pub(crate) size: Option<usize>,
+    pub(crate) min_size: Option<usize>,
 }
 
 /// What a listener's `pool` sets apart from its [`PoolSettings`].

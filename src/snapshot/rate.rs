@@ -63,7 +63,7 @@ impl RateLimitHeaders {
     ///
     /// If the burst differs from the number of requests per time, it is a second policy, whose window is the time in
     /// which a burst is regained. `RateLimit` then reports what is left of the burst.
-    pub fn new(name: &str, rate: &Rate) -> Self {
+    pub(crate) fn new(name: &str, rate: &Rate) -> Self {
         let quota = |name: &str, count: u32, span: Duration| {
             format!("\"{name}\";q={count};w={}", whole_seconds(span).max(1))
         };
@@ -176,18 +176,13 @@ impl LimitStep<'_> {
 ///
 /// # Errors
 /// The limit that refused the request.
-pub fn ask(
+pub(crate) fn ask(
     limits: &[RateLimit],
     source: &KeySource<'_>,
     worker: WorkerId,
     now: Moment,
 ) -> Result<Option<RateLimitStatus>, OverRateLimit> {
     LimitStep::All.ask(limits, source, worker, now)
-}
-
-/// Returns the quota of a request that passed these limits, because another one refused it.
-pub fn put_back(limits: &[RateLimit], source: &KeySource<'_>, now: Moment) {
-    LimitStep::All.put_back(limits, source, now);
 }
 
 /// Decides about a request from the results of its limits, up to the first one that refuses it. Those of another step have none.

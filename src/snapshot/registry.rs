@@ -38,7 +38,7 @@ use bellwether_store::TransactionStore;
 use bellwether_telemetry::Recorder;
 
 /// Time for which an unused record is kept.
-pub const FORGET_AFTER: Duration = Duration::from_secs(600);
+pub(crate) const FORGET_AFTER: Duration = Duration::from_secs(600);
 
 /// All records that survive between snapshots.
 #[derive(Debug)]
@@ -134,7 +134,7 @@ impl StateStore {
     }
 
     /// The store of transactions, which only a running proxy opens.
-    pub fn transactions(&self) -> Arc<TransactionStore> {
+    pub(crate) fn transactions(&self) -> Arc<TransactionStore> {
         Arc::clone(&self.transactions)
     }
 
@@ -144,7 +144,7 @@ impl StateStore {
     }
 
     /// What has been learned about original destinations.
-    pub fn destination_states(&self) -> Arc<crate::DestinationStates> {
+    pub(crate) fn destination_states(&self) -> Arc<crate::DestinationStates> {
         Arc::clone(&self.destinations)
     }
 
@@ -154,18 +154,18 @@ impl StateStore {
     }
 
     /// Start value of the load balancer of this cluster.
-    pub fn seed(&self, cluster: &str) -> u64 {
+    pub(crate) fn seed(&self, cluster: &str) -> u64 {
         xxhash_rust::xxh3::xxh3_64_with_seed(cluster.as_bytes(), self.seed)
     }
 
     /// Keys that only this process has. Without a source of randomness there are none, and no session tokens.
-    pub fn session_keys(&self) -> Arc<Keyring> {
+    pub(crate) fn session_keys(&self) -> Arc<Keyring> {
         let secret = self.session_secret();
         Arc::new(Keyring::new((!secret.is_empty()).then_some(secret)))
     }
 
     /// Secret for signing session tokens; empty without a source of randomness.
-    pub fn session_secret(&self) -> &[u8] {
+    pub(crate) fn session_secret(&self) -> &[u8] {
         self.session_secret
             .get_or_init(|| Keyring::secret().map_or_else(|_none| Vec::new(), |secret| secret.to_vec()))
     }
@@ -200,7 +200,11 @@ impl StateStore {
     }
 
     /// The queue of copied writes of a cluster. Only a running proxy starts its task.
-    pub fn copy_queue(&self, cluster: &Arc<str>, folder: Option<std::path::PathBuf>) -> Arc<CopyQueue> {
+    pub(crate) fn copy_queue(
+        &self,
+        cluster: &Arc<str>,
+        folder: Option<std::path::PathBuf>,
+    ) -> Arc<CopyQueue> {
         let mut state = self.known.lock();
         let inherited = state.copy_marks.remove(cluster).unwrap_or_default();
         let queues = &mut state.copy_queues;
@@ -258,7 +262,7 @@ impl StateStore {
     }
 
     /// Identity from a source: the existing one with its SVID, if there is one.
-    pub fn identity(&self, source: IdentitySource) -> Arc<WorkloadIdentity> {
+    pub(crate) fn identity(&self, source: IdentitySource) -> Arc<WorkloadIdentity> {
         let now = self.now();
         let identities = &mut self.known.lock().identities;
         if let Some(same) = identities.iter_mut().find(|kept| *kept.value.source() == source) {
@@ -270,7 +274,7 @@ impl StateStore {
     }
 
     /// Store that the proxies of a fleet share: the existing one with its connections if the settings are equal.
-    pub fn fleet(&self, settings: FleetSettings) -> Arc<FleetStore> {
+    pub(crate) fn fleet(&self, settings: FleetSettings) -> Arc<FleetStore> {
         let now = self.now();
         let fleets = &mut self.known.lock().fleets;
         if let Some(same) = fleets.iter_mut().find(|kept| kept.value.settings == settings) {

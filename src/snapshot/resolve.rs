@@ -289,15 +289,6 @@ impl Listener {
                 && route.request_headers.is_empty())
     }
 
-    /// True if a route before `route` would keep this request from it.
-    #[must_use]
-    pub fn closes_before(&self, snapshot: &Snapshot, route: &Route, view: &RequestView<'_>) -> bool {
-        route.path.matches(view.path)
-            && self
-                .find(snapshot, view)
-                .is_some_and(|other| keeps_out(other, route, view))
-    }
-
     /// Route at this index of the table.
     pub fn route_at<'a>(&self, snapshot: &'a Snapshot, index: Option<usize>) -> Option<&'a Route> {
         Some(snapshot.routes.get(*self.routes.get(index?)? as usize)?)
@@ -398,11 +389,6 @@ fn forwards_alike(a: &Route, b: &Route) -> bool {
         && a.rewrite == b.rewrite
         && a.files() == b.files()
         && !a.rewrite.as_ref().is_some_and(|rewrite| rewrite.changes_path())
-}
-
-/// True if `guard` asks more of this client than the `allow` of its `own` route does.
-fn keeps_out(guard: &Route, own: &Route, view: &RequestView<'_>) -> bool {
-    refuses(guard) || (has_allow(guard) && !has_same_allow(own, guard) && !admits_address(guard, view))
 }
 
 fn further_routes<'a>(

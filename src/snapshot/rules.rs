@@ -9,7 +9,7 @@ pub struct RulesBelow(Vec<Vec<usize>>);
 
 impl RulesBelow {
     /// None if the first matching route always decides.
-    pub fn new(by_route: Vec<Vec<usize>>) -> Option<Self> {
+    pub(crate) fn new(by_route: Vec<Vec<usize>>) -> Option<Self> {
         by_route
             .iter()
             .any(|rules| !rules.is_empty())

@@ -56,7 +56,7 @@ impl DrawnQuota {
 
 impl SharedLimits {
     /// Takes the quota of a request from the buckets of this proxy.
-    pub fn draw(&self, source: &KeySource<'_>, worker: WorkerId, now: Moment) -> SharedDraw {
+    pub(crate) fn draw(&self, source: &KeySource<'_>, worker: WorkerId, now: Moment) -> SharedDraw {
         self.draw_at(LimitStep::All, source, worker, now)
     }
 

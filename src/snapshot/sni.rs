@@ -39,7 +39,7 @@ pub struct SniEntry {
 
 impl SniTable {
     /// Indexes entries, no two of which have the same name.
-    pub fn new(entries: Box<[SniEntry]>) -> Self {
+    pub(crate) fn new(entries: Box<[SniEntry]>) -> Self {
         let mut by_name = HostMap::default();
         for (index, entry) in entries.iter().enumerate() {
             for name in entry.names.iter().flatten() {
@@ -83,7 +83,7 @@ impl SniTable {
     }
 
     /// Entries that advertise no HTTP/3 because of a certificate.
-    pub fn sharing_certificates(&self) -> impl Iterator<Item = &SniEntry> {
+    pub(crate) fn sharing_certificates(&self) -> impl Iterator<Item = &SniEntry> {
         let flagged = self.entries.iter().zip(&self.shares_certificate);
         flagged.filter_map(|(entry, flag)| flag.load(Ordering::Relaxed).then_some(entry))
     }
@@ -151,7 +151,7 @@ impl Place {
 
 impl StateStore {
     /// Lets a new listener decide for which hosts it advertises HTTP/3. True if that excludes an entry of `sni` anew.
-    pub fn choose_http3_hosts(&self, listener: &Listener) -> bool {
+    pub(crate) fn choose_http3_hosts(&self, listener: &Listener) -> bool {
         let (Some(table), Some(tls), Some(_)) = (&listener.sni, &listener.tls, &listener.http3) else {
             return false;
         };

@@ -28,7 +28,7 @@ pub struct RestrictedSpellings {
 
 impl RestrictedSpellings {
     /// Indexes those of the routes that restrict; none if none of them has other spellings.
-    pub fn new<'a>(routes: impl IntoIterator<Item = (&'a Route, &'a MatchSettings)>) -> Option<Self> {
+    pub(crate) fn new<'a>(routes: impl IntoIterator<Item = (&'a Route, &'a MatchSettings)>) -> Option<Self> {
         let restricting = routes.into_iter().filter(|(route, _)| restricts(route));
         let conditions: Vec<_> = restricting.map(|(_, conditions)| conditions).collect();
         let has_get_without_head = (conditions.iter())

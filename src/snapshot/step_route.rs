@@ -28,7 +28,7 @@ pub struct StepRoutes {
 
 impl StepRoutes {
     /// Creates the common parts; requests lose the headers that are `removed`.
-    pub fn new(recorder: Arc<Recorder>, failure_when: FailureWhen, removed: &[&str]) -> Option<Self> {
+    pub(crate) fn new(recorder: Arc<Recorder>, failure_when: FailureWhen, removed: &[&str]) -> Option<Self> {
         let none: [(&str, &str); 0] = [];
         let unseen = RetryOn {
             connect_failure: true,

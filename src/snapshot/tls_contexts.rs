@@ -52,7 +52,7 @@ impl Certificates {
     }
 
     /// True if both are the same object.
-    pub fn is_same(&self, other: &Self) -> bool {
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Server { tls, .. }, Self::Server { tls: other, .. }) => Arc::ptr_eq(tls, other),
             (Self::Client { tls, .. }, Self::Client { tls: other, .. }) => Arc::ptr_eq(tls, other),
@@ -116,7 +116,7 @@ impl StateStore {
     ///
     /// # Errors
     /// All problems with the files.
-    pub fn server_tls(
+    pub(crate) fn server_tls(
         &self,
         owner: &Arc<str>,
         settings: &ServerSettings,
@@ -128,7 +128,7 @@ impl StateStore {
     ///
     /// # Errors
     /// All problems of the files.
-    pub fn server_tls_with(
+    pub(crate) fn server_tls_with(
         &self,
         owner: &Arc<str>,
         settings: &ServerSettings,
@@ -165,7 +165,7 @@ impl StateStore {
     ///
     /// # Errors
     /// All problems with the files.
-    pub fn client_tls(
+    pub(crate) fn client_tls(
         &self,
         owner: &Arc<str>,
         settings: &ClientSettings,

@@ -14,7 +14,7 @@ use bellwether_cluster::Endpoint;
 use bellwether_cluster::active_breaker::ActiveBreaker;
 
 /// A compiled value that can be compared with that of an earlier compilation.
-pub trait Unchanged {
+pub(crate) trait Unchanged {
     /// True only if `before` can be used in place of this value.
     fn is_unchanged(&self, before: &Self) -> bool;
 }

@@ -84,7 +84,7 @@ pub enum AccessFilter {
 
 /// True if a request counts as an error in the log: the proxy ended it itself, the status is 5xx, or the gRPC status
 /// means the same (UNKNOWN, DEADLINE_EXCEEDED, UNIMPLEMENTED, INTERNAL, UNAVAILABLE, DATA_LOSS).
-pub fn is_error(status: u16, grpc_status: Option<u32>, reason: Option<Reason>) -> bool {
+pub(crate) fn is_error(status: u16, grpc_status: Option<u32>, reason: Option<Reason>) -> bool {
     reason.is_some() || status >= 500 || matches!(grpc_status, Some(2 | 4 | 12 | 13 | 14 | 15))
 }
 

@@ -330,7 +330,7 @@ pub struct Bounds {
 
 impl Bounds {
     /// Maximum number of bounds. More would create more series than any dashboard reads.
-    pub const MAX: usize = 64;
+    pub(crate) const MAX: usize = 64;
 
     /// Buckets for durations. Sorts the bounds, removes duplicates, and keeps at most [`Bounds::MAX`].
     pub fn of_durations(bounds: &[Duration]) -> Self {
@@ -338,7 +338,7 @@ impl Bounds {
     }
 
     /// Buckets for plain numbers.
-    pub fn of_counts(mut upper: Vec<u64>) -> Self {
+    pub(crate) fn of_counts(mut upper: Vec<u64>) -> Self {
         upper.sort_unstable();
         upper.dedup();
         upper.truncate(Self::MAX);

@@ -16,7 +16,7 @@ use serde::Serialize;
 use tokio::sync::broadcast;
 
 /// Number of events that are kept.
-pub const EVENTS_KEPT: usize = 10_000;
+pub(crate) const EVENTS_KEPT: usize = 10_000;
 
 /// Number of events by which a live reader may be behind.
 const BEHIND: usize = 256;
@@ -174,7 +174,7 @@ impl Default for Events {
 
 impl Events {
     /// A ring of `keep` events.
-    pub fn new(keep: usize) -> Self {
+    pub(crate) fn new(keep: usize) -> Self {
         Self {
             ring: Mutex::new(EventRing::default()),
             live: broadcast::Sender::new(BEHIND),

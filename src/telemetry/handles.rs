@@ -862,11 +862,11 @@ pub(crate) struct Seldom {
 
 /// Numbers of lines that were lost because their output was too slow or failed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LostLogLines {
+pub(crate) struct LostLogLines {
     /// Lines of the access log.
-    pub access: u64,
+    pub(crate) access: u64,
     /// Lines of the diagnostic log on standard error.
-    pub diagnostic: u64,
+    pub(crate) diagnostic: u64,
 }
 
 /// The configuration in force.
@@ -943,12 +943,12 @@ impl ProcessMetrics {
     }
 
     /// Counts lines of the access log that were lost because the writer was too slow or failed.
-    pub fn access_log_dropped(&self, worker: WorkerId, lines: u64) {
+    pub(crate) fn access_log_dropped(&self, worker: WorkerId, lines: u64) {
         self.cells.add(worker, lines, |b| &b.access_log_dropped);
     }
 
     /// Lines that the logs have lost since the start.
-    pub fn lost_log_lines(&self) -> LostLogLines {
+    pub(crate) fn lost_log_lines(&self) -> LostLogLines {
         LostLogLines {
             access: self.cells.sum(|block| &block.access_log_dropped),
             diagnostic: super::diagnostics::lost_lines(),

@@ -48,7 +48,7 @@ mod zeros;
 pub use access_formats::AccessKey;
 pub use access_line::AccessRecord;
 pub use access_log::{
-    AccessFilter, AccessFormat, AccessLog, AccessOutput, AccessSettings, AccessWriter, Sink, is_error,
+    AccessFilter, AccessFormat, AccessLog, AccessOutput, AccessSettings, AccessWriter, Sink,
 };
 pub use activity::HandleActivity;
 pub use cache::CacheUsage;
@@ -57,11 +57,11 @@ pub use cells::{Bounds, WorkerId};
 pub use cgroup::Cgroup;
 pub use copies::CopyMetrics;
 pub use diagnostics::{LogControl, LogFormat, LogLevel};
-pub use events::{EVENTS_KEPT, Event, EventDetails, EventKind, Events};
+pub use events::{Event, EventDetails, EventKind, Events};
 pub use handles::{
     AttemptEnd, BreakerMetrics, BreakerSeen, ClusterMetrics, ConfigInForce, EndpointMetrics, IsShown,
-    LeaderSeen, ListenerMetrics, LostLogLines, ProcessMetrics, QuicMetrics, RateMetrics, RequestEnd,
-    RouteMetrics, TcpMetrics,
+    LeaderSeen, ListenerMetrics, ProcessMetrics, QuicMetrics, RateMetrics, RequestEnd, RouteMetrics,
+    TcpMetrics,
 };
 pub use labels::*;
 pub use otlp::{OtlpSpan, SpanKind};

@@ -37,7 +37,7 @@ pub enum MetricKind {
 
 impl MetricKind {
     /// Word in a `# TYPE` line.
-    pub const fn word(self) -> &'static str {
+    pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Counter => "counter",
             Self::Gauge => "gauge",
@@ -63,7 +63,7 @@ pub enum Unit {
 
 impl Unit {
     /// Word in the documentation.
-    pub const fn word(self) -> &'static str {
+    pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Count => "count",
             Self::Seconds => "seconds",
@@ -618,7 +618,7 @@ pub fn check_label_name(name: &str) -> Result<(), &'static str> {
 }
 
 /// Content of `docs/metrics.md`.
-pub fn document() -> String {
+pub(crate) fn document() -> String {
     let mut text = String::from(include_str!("introduction.md"));
     for (section, title) in SECTIONS {
         // Writing into a String cannot fail, here and below.

@@ -79,7 +79,7 @@ impl Kind {
 
     /// The kind with this group and name; the core group is empty.
     #[must_use]
-    pub fn find(group: &str, name: &str) -> Option<Self> {
+    pub(crate) fn find(group: &str, name: &str) -> Option<Self> {
         Self::ALL
             .into_iter()
             .find(|kind| kind.group() == group && kind.name() == name)
@@ -113,7 +113,7 @@ impl Kind {
     }
 
     #[must_use]
-    pub fn group(self) -> &'static str {
+    pub(crate) fn group(self) -> &'static str {
         self.names().0
     }
 
@@ -143,7 +143,7 @@ impl Kind {
     }
 
     #[must_use]
-    pub fn is_namespaced(self) -> bool {
+    pub(crate) fn is_namespaced(self) -> bool {
         !matches!(self, Self::GatewayClass | Self::IngressClass | Self::Namespace)
     }
 

@@ -38,9 +38,9 @@ pub enum Proxies {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Stamp {
     /// Of the Gateway.
-    pub generation: i64,
+    pub(crate) generation: i64,
     /// Hash of its ListenerSets, and of which listeners are served.
-    pub listener_sets: u64,
+    pub(crate) listener_sets: u64,
 }
 
 /// The result of one round.

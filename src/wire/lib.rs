@@ -434,7 +434,7 @@ impl Default for DateCache {
 
 impl DateCache {
     /// Present value; formatted again when `now` is in another second than the last call.
-    pub fn get(&self, now: Moment) -> HeaderValue {
+    pub(crate) fn get(&self, now: Moment) -> HeaderValue {
         let second = now.as_nanos() / 1_000_000_000 + 1;
         if self.second.replace(second) != second {
             let text = httpdate::fmt_http_date(std::time::SystemTime::now());
@@ -613,13 +613,13 @@ impl DrainMember {
     }
 
     /// Reports that the connection has a request again.
-    pub fn mark_busy(&self) {
+    pub(crate) fn mark_busy(&self) {
         self.drain.members.borrow_mut().slots[self.key].usage = ConnectionUsage::Busy;
     }
 
     /// True if the next response should be the last one of its connection, for protocols that cannot announce the end in another
     /// way.
-    pub fn is_leaving(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         self.drain.is_announced()
     }
 }

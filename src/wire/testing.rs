@@ -123,7 +123,7 @@ impl Script {
         }
     }
 
-    pub fn of_length(mut self, length: u64) -> Self {
+    pub(crate) fn of_length(mut self, length: u64) -> Self {
         self.length = Some(length);
         self
     }

@@ -7,17 +7,17 @@ use bellwether_core::status::{Finding, Impact};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DueCertificate {
     /// DNS name.
-    pub name: String,
+    pub(crate) name: String,
     /// True if there is no earlier certificate to serve.
-    pub is_missing: bool,
+    pub(crate) is_missing: bool,
     /// True if the name is validated by DNS-01.
-    pub uses_dns: bool,
+    pub(crate) uses_dns: bool,
     /// Reason why the last attempt failed, or why none can be made.
-    pub error: Option<String>,
+    pub(crate) error: Option<String>,
     /// End of the pause after a failed attempt.
-    pub next_attempt: Option<Moment>,
+    pub(crate) next_attempt: Option<Moment>,
     /// File that holds the pause.
-    pub schedule: String,
+    pub(crate) schedule: String,
 }
 
 impl DueCertificate {

@@ -11,20 +11,20 @@ use bellwether_core::status::{EgressNote, Finding, Impact, hanging_requests};
 
 /// The recent calls to one port of a host, a pod or a Service.
 #[derive(Debug, Default)]
-pub struct CalledFacts {
+pub(crate) struct CalledFacts {
     /// The calls, under the name of what was called. Those on a TCP port count as a listener's.
-    pub calls: RouteFacts,
+    pub(crate) calls: RouteFacts,
     /// Set if nothing is answered.
-    pub hang: Option<Hang>,
+    pub(crate) hang: Option<Hang>,
     /// Requests that wait far longer than usual.
-    pub hanging: u32,
+    pub(crate) hanging: u32,
     /// Set if the egress policy objects to these calls.
-    pub egress: Option<EgressNote>,
+    pub(crate) egress: Option<EgressNote>,
 }
 
 /// Finds the problems of these calls. Each has their name among its `routes`.
 #[must_use]
-pub fn judge_called(facts: &CalledFacts) -> Vec<Finding> {
+pub(crate) fn judge_called(facts: &CalledFacts) -> Vec<Finding> {
     let calls = &facts.calls;
     let name = &*calls.name;
     let service = ClusterFacts {

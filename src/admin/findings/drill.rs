@@ -5,7 +5,13 @@ use bellwether_core::status::{Finding, Impact};
 
 /// The problem that stands for a running drill. `simulated` completes the sentence "The proxy acts as if the endpoint …".
 #[must_use]
-pub fn drill_finding(cluster: &str, address: &str, simulated: &str, reason: &str, until: Moment) -> Finding {
+pub(crate) fn drill_finding(
+    cluster: &str,
+    address: &str,
+    simulated: &str,
+    reason: &str,
+    until: Moment,
+) -> Finding {
     let title = format!("Failure drill on {address} of {cluster}");
     let mut finding = Finding::new(
         Finding::DRILL,
@@ -31,7 +37,7 @@ pub fn drill_finding(cluster: &str, address: &str, simulated: &str, reason: &str
 
 /// Marks the problems that a drill may have caused: those of its cluster. Their usual advice could do harm, for example by
 /// promoting a replica while the primary is still running.
-pub fn mark_drilled(findings: &mut [Finding], drills: &[Finding]) {
+pub(crate) fn mark_drilled(findings: &mut [Finding], drills: &[Finding]) {
     for finding in findings.iter_mut().filter(|finding| finding.cluster.is_some()) {
         if let Some(drill) = drills.iter().find(|drill| drill.cluster == finding.cluster) {
             finding.title.push_str(" (during a failure drill)");

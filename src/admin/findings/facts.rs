@@ -10,35 +10,35 @@ use bellwether_core::status::{FailureCounts, PRESENT};
 
 /// State of a route, or of a TCP listener, whose connections count as requests.
 #[derive(Debug, Clone, Default)]
-pub struct RouteFacts {
+pub(crate) struct RouteFacts {
     /// Name of the route.
-    pub name: String,
+    pub(crate) name: String,
     /// True for a TCP listener, whose name is `listener NAME`.
-    pub is_listener: bool,
+    pub(crate) is_listener: bool,
     /// Cluster to which its failures are attributed; none if it does not forward.
-    pub cluster: Option<String>,
+    pub(crate) cluster: Option<String>,
     /// Requests of the last ten seconds.
-    pub requests: u64,
+    pub(crate) requests: u64,
     /// Failed requests among `requests`.
-    pub failed: u64,
+    pub(crate) failed: u64,
     /// Kinds of these failures.
-    pub failures: FailureCounts,
+    pub(crate) failures: FailureCounts,
     /// Failures since the previous judgement.
-    pub newly_failed: u64,
+    pub(crate) newly_failed: u64,
     /// Seconds since the last failure.
-    pub failed_ago: u8,
+    pub(crate) failed_ago: u8,
     /// Requests since the last second with a failure.
-    pub successes_in_row: u64,
+    pub(crate) successes_in_row: u64,
     /// True if a fallback serves the requests that a breaker refuses.
-    pub has_fallback: bool,
+    pub(crate) has_fallback: bool,
     /// Breaker that refuses requests because of failures.
-    pub breaker: Option<BreakerFacts>,
+    pub(crate) breaker: Option<BreakerFacts>,
 }
 
 impl RouteFacts {
     /// True if requests fail at present.
     #[must_use]
-    pub const fn fails(&self) -> bool {
+    pub(crate) const fn fails(&self) -> bool {
         self.failed > 0 && self.failed_ago < PRESENT
     }
 
@@ -53,15 +53,15 @@ impl RouteFacts {
 
 /// State of a circuit breaker that has opened.
 #[derive(Debug, Clone)]
-pub struct BreakerFacts {
+pub(crate) struct BreakerFacts {
     /// Name of the breaker.
-    pub id: String,
+    pub(crate) id: String,
     /// Present state.
-    pub report: BreakerReport,
+    pub(crate) report: BreakerReport,
     /// First opening in a row.
-    pub since: Moment,
+    pub(crate) since: Moment,
     /// Failures of the ten seconds before that opening.
-    pub failures: FailureCounts,
+    pub(crate) failures: FailureCounts,
 }
 
 /// State of a cluster.
@@ -70,55 +70,55 @@ pub struct BreakerFacts {
     clippy::struct_excessive_bools,
     reason = "facts that are true or not on their own"
 )]
-pub struct ClusterFacts {
+pub(crate) struct ClusterFacts {
     /// Name of the cluster.
-    pub name: String,
+    pub(crate) name: String,
     /// Number of endpoints, without those that are drained on purpose.
-    pub endpoints: usize,
+    pub(crate) endpoints: usize,
     /// Endpoints among them that are out of service, or fail all attempts.
-    pub troubled: Vec<EndpointFacts>,
+    pub(crate) troubled: Vec<EndpointFacts>,
     /// True if a TCP listener or a route without a fallback depends on the cluster.
-    pub is_needed: bool,
+    pub(crate) is_needed: bool,
     /// True if the latest attempts at some endpoint have succeeded, or only a doubtful health check says that they would not.
-    pub succeeds: bool,
+    pub(crate) succeeds: bool,
     /// Requests of all its routes in the last ten seconds.
-    pub requests: u64,
+    pub(crate) requests: u64,
     /// Requests that wait because of a concurrency limit.
-    pub queued: u32,
+    pub(crate) queued: u32,
     /// Set if none of its endpoints responds.
-    pub hang: Option<Hang>,
+    pub(crate) hang: Option<Hang>,
     /// True if only endpoints of a lower priority work.
-    pub uses_standby: bool,
+    pub(crate) uses_standby: bool,
     /// True if so few endpoints are available that the panic settings apply.
-    pub is_in_panic: bool,
+    pub(crate) is_in_panic: bool,
     /// Leadership, unless a leader takes writes.
-    pub leader: Option<LeaderFacts>,
+    pub(crate) leader: Option<LeaderFacts>,
 }
 
 /// State of an endpoint that is out of service, or fails all attempts.
 #[derive(Debug, Clone, Default)]
-pub struct EndpointFacts {
+pub(crate) struct EndpointFacts {
     /// Address of the endpoint.
-    pub address: String,
+    pub(crate) address: String,
     /// Trouble in words that can follow the address: `responds with 503`.
-    pub trouble: String,
+    pub(crate) trouble: String,
     /// Kind of the trouble.
-    pub kind: TroubleKind,
+    pub(crate) kind: TroubleKind,
     /// True if it hangs.
-    pub hangs: bool,
+    pub(crate) hangs: bool,
     /// True if the failures are old, and no attempt has confirmed or ended them.
-    pub is_unconfirmed: bool,
+    pub(crate) is_unconfirmed: bool,
     /// Time since which the endpoint is out of service; none if it still gets requests.
-    pub out_since: Option<Moment>,
+    pub(crate) out_since: Option<Moment>,
     /// Time of the next test request, if one is planned.
-    pub next_test: Option<Moment>,
+    pub(crate) next_test: Option<Moment>,
     /// Time for which a test request has been due while the cluster had traffic.
-    pub test_due_for: Duration,
+    pub(crate) test_due_for: Duration,
 }
 
 /// The kinds of an endpoint's trouble that have advice of their own.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum TroubleKind {
+pub(crate) enum TroubleKind {
     /// The TLS handshake fails.
     Tls,
     /// Connections are not accepted in time.
@@ -134,15 +134,15 @@ pub enum TroubleKind {
 
 /// State of a cluster in which no leader takes writes.
 #[derive(Debug, Clone, Default)]
-pub struct LeaderFacts {
+pub(crate) struct LeaderFacts {
     /// Phase of the group; steady if an operator has paused writes.
-    pub phase: GroupPhase,
+    pub(crate) phase: GroupPhase,
     /// Reason for the phase.
-    pub why: String,
+    pub(crate) why: String,
     /// Writes that wait.
-    pub waiting: u32,
+    pub(crate) waiting: u32,
     /// Longest wait of a write; none if writes do not wait.
-    pub max_wait: Option<Duration>,
+    pub(crate) max_wait: Option<Duration>,
     /// True if a member claims to lead in an epoch that is over.
-    pub has_stale_claim: bool,
+    pub(crate) has_stale_claim: bool,
 }

@@ -6,7 +6,7 @@ use bellwether_core::status::{Finding, Impact};
 
 /// The problem for `status`, given the address of such a caller.
 #[must_use]
-pub fn hidden_caller(caller: impl Display) -> Finding {
+pub(crate) fn hidden_caller(caller: impl Display) -> Finding {
     let title = "The application sees public callers as its own pod";
     Finding::new("caller_hidden", "capture", Impact::Later, title)
         .why(format!(

@@ -25,36 +25,36 @@ const MINUTE: Duration = Duration::from_secs(60);
 
 /// Open and recent problems.
 #[derive(Debug, Default)]
-pub struct ProblemJournal {
+pub(crate) struct ProblemJournal {
     entries: BTreeMap<String, JournalEntry>,
 }
 
 /// A problem that lasts.
 #[derive(Debug, Clone)]
-pub struct OpenProblem {
+pub(crate) struct OpenProblem {
     /// Latest description.
-    pub finding: Finding,
+    pub(crate) finding: Finding,
     /// Start of the problem.
-    pub since: Moment,
+    pub(crate) since: Moment,
     /// Failed requests of its routes so far.
-    pub failed: u64,
+    pub(crate) failed: u64,
 }
 
 /// A line for the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct JournalLine {
+pub(crate) struct JournalLine {
     /// Identity of the problem.
-    pub id: String,
+    pub(crate) id: String,
     /// Kind of the problem.
-    pub cause: &'static str,
+    pub(crate) cause: &'static str,
     /// Impact according to the previous line; none for a new problem.
-    pub before: Option<Impact>,
+    pub(crate) before: Option<Impact>,
     /// Present impact; none if the problem is resolved.
-    pub impact: Option<Impact>,
+    pub(crate) impact: Option<Impact>,
     /// The change in one sentence.
-    pub summary: String,
+    pub(crate) summary: String,
     /// The summary with evidence and advice.
-    pub text: String,
+    pub(crate) text: String,
 }
 
 #[derive(Debug)]
@@ -82,7 +82,7 @@ struct LoggedState {
 
 impl ProblemJournal {
     /// Takes the result of a judgement, and returns the lines that are due.
-    pub fn observe(
+    pub(crate) fn observe(
         &mut self,
         mut findings: Vec<Finding>,
         routes: &[RouteFacts],
@@ -151,7 +151,7 @@ impl ProblemJournal {
 
     /// Open problems: the worst impact first, then the oldest.
     #[must_use]
-    pub fn open(&self) -> Vec<&OpenProblem> {
+    pub(crate) fn open(&self) -> Vec<&OpenProblem> {
         let shown = self.entries.values().filter(|entry| entry.is_shown());
         let mut open: Vec<_> = shown.map(|entry| &entry.problem).collect();
         open.sort_by_key(|problem| (problem.finding.impact, problem.since));

@@ -7,7 +7,7 @@ use bellwether_core::status::words::{one_line, shell_word, span};
 use bellwether_core::status::{Finding, Impact};
 
 /// Rewords the problem of a cluster whose primary only stalls, for which `waiting` requests wait.
-pub fn mark_stalled(findings: &mut [Finding], cluster: &str, waiting: u32) {
+pub(crate) fn mark_stalled(findings: &mut [Finding], cluster: &str, waiting: u32) {
     let id = format!("leader/{cluster}");
     for finding in findings {
         if finding.id == id && finding.cause == "no_leader" {
@@ -23,7 +23,7 @@ pub fn mark_stalled(findings: &mut [Finding], cluster: &str, waiting: u32) {
 }
 
 /// Adds a warning to the advice about the unhealthy endpoints of a cluster that has a leader.
-pub fn mark_members(findings: &mut [Finding], cluster: &str) {
+pub(crate) fn mark_members(findings: &mut [Finding], cluster: &str) {
     for finding in findings {
         if finding.cause == "endpoints_out" && finding.cluster.as_deref() == Some(cluster) {
             finding

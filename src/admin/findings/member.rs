@@ -25,7 +25,7 @@ const ID: &str = "member/";
 
 /// What is remembered about a member from one review to the next.
 #[derive(Debug, Default)]
-pub struct MemberWatch {
+pub(crate) struct MemberWatch {
     troubled_since: Option<Moment>,
     /// A position of the leader that the member has lacked since this time.
     lacks: Option<((Lineage, Position), Moment)>,
@@ -47,7 +47,7 @@ enum Trouble {
 
 /// A group whose members report their roles, at one moment.
 #[derive(Debug)]
-pub struct GroupReview<'a> {
+pub(crate) struct GroupReview<'a> {
     cluster: &'a str,
     view: &'a LeaderKnowledge,
     readers: &'a [(String, ReadPolicy)],
@@ -58,7 +58,7 @@ pub struct GroupReview<'a> {
 impl<'a> GroupReview<'a> {
     /// `readers` are the routes and listeners that read from the cluster, and `interval` is that of its probes.
     #[must_use]
-    pub const fn new(
+    pub(crate) const fn new(
         cluster: &'a str,
         view: &'a LeaderKnowledge,
         readers: &'a [(String, ReadPolicy)],
@@ -75,7 +75,7 @@ impl<'a> GroupReview<'a> {
     }
 
     /// The problem of a member, whose latest own report is `report`.
-    pub fn finding(
+    pub(crate) fn finding(
         &self,
         member: Member,
         address: &str,

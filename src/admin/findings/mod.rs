@@ -35,37 +35,37 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellwether_core::status::{Finding, Impact, words};
 
 pub use acme::DueCertificate;
-pub use called::{CalledFacts, judge_called};
-pub use drill::{drill_finding, mark_drilled};
+pub(crate) use called::{CalledFacts, judge_called};
+pub(crate) use drill::{drill_finding, mark_drilled};
 pub use empty_path::empty_path;
-pub use facts::{BreakerFacts, ClusterFacts, EndpointFacts, LeaderFacts, RouteFacts, TroubleKind};
-pub use hidden_caller::hidden_caller;
+pub(crate) use facts::{BreakerFacts, ClusterFacts, EndpointFacts, LeaderFacts, RouteFacts, TroubleKind};
+pub(crate) use hidden_caller::hidden_caller;
 pub use http3::Http3Notice;
-pub use journal::{JournalLine, OpenProblem, ProblemJournal};
-pub use leader::{mark_members, mark_stalled};
-pub use member::{GroupReview, MemberWatch};
+pub(crate) use journal::{JournalLine, OpenProblem, ProblemJournal};
+pub(crate) use leader::{mark_members, mark_stalled};
+pub(crate) use member::{GroupReview, MemberWatch};
 pub use mesh::MeshNotice;
 pub use notice::Notice;
-pub use overload::{add_abandoned, add_growing_queue, add_overload, name_holders};
-pub use protection::Protection;
+pub(crate) use overload::{add_abandoned, add_growing_queue, add_overload, name_holders};
+pub(crate) use protection::Protection;
 pub use rejected::{RejectedConnections, RejectedRequests};
-pub use silence::{Activity, Hang, SilenceWatch};
-pub use writing_reads::writing_reads;
+pub(crate) use silence::{Activity, Hang, SilenceWatch};
+pub(crate) use writing_reads::writing_reads;
 
 /// State of a proxy at one moment. Routes and clusters without any trouble may be left out.
 #[derive(Debug, Default)]
-pub struct StatusFacts {
+pub(crate) struct StatusFacts {
     /// Clusters with trouble, and those of `routes`.
-    pub clusters: Vec<ClusterFacts>,
+    pub(crate) clusters: Vec<ClusterFacts>,
     /// Routes with recent failures, or with a breaker that is not closed.
-    pub routes: Vec<RouteFacts>,
+    pub(crate) routes: Vec<RouteFacts>,
     /// Conditions that are judged on their own.
-    pub notices: Vec<Notice>,
+    pub(crate) notices: Vec<Notice>,
 }
 
 /// Finds the problems, one for each cause. Those that affect users most come first.
 #[must_use]
-pub fn judge(facts: &StatusFacts) -> Vec<Finding> {
+pub(crate) fn judge(facts: &StatusFacts) -> Vec<Finding> {
     let mut found: Vec<Finding> = facts.notices.iter().filter_map(Notice::finding).collect();
     // Failures of a route in maintenance say nothing about its cluster.
     let explained: BTreeSet<String> = found.iter().flat_map(|finding| finding.routes.clone()).collect();
@@ -106,7 +106,7 @@ pub fn judge(facts: &StatusFacts) -> Vec<Finding> {
 
 /// Summary of problems that are ordered by impact, in one line.
 #[must_use]
-pub fn headline(problems: &[&OpenProblem]) -> String {
+pub(crate) fn headline(problems: &[&OpenProblem]) -> String {
     match problems.first() {
         None => "All is well".to_owned(),
         Some(first) if first.finding.impact <= Impact::Rejecting => first.finding.title.clone(),
@@ -122,7 +122,7 @@ pub fn headline(problems: &[&OpenProblem]) -> String {
 
 /// Like [`headline`], but one that agrees with the figures of the last ten seconds, which are shown beside it.
 #[must_use]
-pub fn headline_beside(problems: &[&OpenProblem], requests: u64, failed: u64) -> String {
+pub(crate) fn headline_beside(problems: &[&OpenProblem], requests: u64, failed: u64) -> String {
     let is_told = problems.first().is_some_and(|first| first.finding.impact.hurts());
     if is_told || failed == 0 || failed * 100 < requests {
         return headline(problems);

@@ -102,7 +102,7 @@ pub enum Notice {
 impl Notice {
     /// True if a certificate should have been renewed by now: in the last fifth of its lifetime, at most 14 days.
     #[must_use]
-    pub fn expires_soon(lifetime: Duration, left: Duration) -> bool {
+    pub(crate) fn expires_soon(lifetime: Duration, left: Duration) -> bool {
         left <= (lifetime / 5).min(Duration::from_secs(14 * 86_400))
     }
 

@@ -8,7 +8,13 @@ use bellwether_core::status::{Finding, Impact};
 ///
 /// `service` is what people call it, which for an original destination is its address rather than the name of its cluster.
 /// `queued` requests wait for it in the proxy.
-pub fn add_overload(findings: &mut Vec<Finding>, cluster: &str, service: &str, report: &Report, queued: u32) {
+pub(crate) fn add_overload(
+    findings: &mut Vec<Finding>,
+    cluster: &str,
+    service: &str,
+    report: &Report,
+    queued: u32,
+) {
     // A service that only hangs has a problem of its own, and one that keeps up again has none.
     let is_holding_back = report.is_draining || queued > 0 || report.shed > 0.0;
     if !is_holding_back {
@@ -55,7 +61,12 @@ pub fn add_overload(findings: &mut Vec<Finding>, cluster: &str, service: &str, r
 }
 
 /// Adds the problem of a queue that keeps growing, unless it has already become an overload.
-pub fn add_growing_queue(findings: &mut Vec<Finding>, cluster: &str, service: &str, queue: &GrowingQueue) {
+pub(crate) fn add_growing_queue(
+    findings: &mut Vec<Finding>,
+    cluster: &str,
+    service: &str,
+    queue: &GrowingQueue,
+) {
     let overload = format!("service/{service}");
     if (findings.iter()).any(|finding| finding.id == overload && finding.cause == "service_overloaded") {
         return;
@@ -86,7 +97,7 @@ pub fn add_growing_queue(findings: &mut Vec<Finding>, cluster: &str, service: &s
 }
 
 /// Adds the problem of operations whose clients all give up, unless the whole service is known to fail.
-pub fn add_abandoned(
+pub(crate) fn add_abandoned(
     findings: &mut Vec<Finding>,
     cluster: &str,
     service: &str,
@@ -131,7 +142,7 @@ pub fn add_abandoned(
 }
 
 /// Adds `holders`, the sentences that say who holds most slots of a cluster, to the problem of its failing requests.
-pub fn name_holders(findings: &mut [Finding], cluster: &str, service: &str, holders: &str) {
+pub(crate) fn name_holders(findings: &mut [Finding], cluster: &str, service: &str, holders: &str) {
     let ids = [
         format!("service/{service}"),
         format!("route/{cluster}"),

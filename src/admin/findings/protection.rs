@@ -6,7 +6,7 @@ use bellwether_core::status::words::counted;
 
 /// A protection that acts at present.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Protection {
+pub(crate) enum Protection {
     /// Failures have opened a circuit breaker.
     Breaker,
     /// So many endpoints are ejected.
@@ -34,7 +34,7 @@ pub enum Protection {
 impl Protection {
     /// Name in the API.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Breaker => "circuit_breaker",
             Self::Ejection(_) => "ejection",
@@ -52,7 +52,7 @@ impl Protection {
 
     /// Setting that turns it off.
     #[must_use]
-    pub const fn off(self) -> &'static str {
+    pub(crate) const fn off(self) -> &'static str {
         match self {
             Self::Breaker => "circuit_breaker: off",
             Self::Ejection(_) => "outlier_detection: off",
@@ -71,7 +71,7 @@ impl Protection {
     /// What would happen with the setting `off`, in a sentence. A setting is never shown without this, because a protection that
     /// acts may be all that keeps the service up.
     #[must_use]
-    pub fn without(self, off: &str) -> String {
+    pub(crate) fn without(self, off: &str) -> String {
         let effect = match self {
             Self::Breaker => "these requests would go to the failing service",
             Self::Ejection(_) => {
@@ -94,7 +94,7 @@ impl Protection {
 
     /// Its effect, in a sentence.
     #[must_use]
-    pub fn does(self) -> String {
+    pub(crate) fn does(self) -> String {
         match self {
             Self::ServiceOverload => "Overload protection is limiting the number of concurrent requests.".to_owned(),
             Self::Breaker => "The circuit breaker is refusing requests until its probe requests succeed.".to_owned(),

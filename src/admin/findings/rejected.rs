@@ -19,30 +19,30 @@ const LOCKS_OUT: u64 = 90;
 #[derive(Debug, Clone, PartialEq)]
 pub struct RejectedRequests {
     /// Name of the route; none for a listener, and for requests without a route.
-    pub route: Option<String>,
+    pub(crate) route: Option<String>,
     /// The rejecting part in words: `Route api`.
-    pub subject: String,
+    pub(crate) subject: String,
     /// Rejections by status or reason word.
-    pub rejected: FailureCounts,
+    pub(crate) rejected: FailureCounts,
     /// Number of requests that they are compared with.
-    pub requests: u64,
+    pub(crate) requests: u64,
 }
 
 /// Connections that a listener has recently closed for one cause, before their first request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RejectedConnections {
     /// Name of the listener.
-    pub listener: String,
+    pub(crate) listener: String,
     /// Word for the cause.
-    pub kind: &'static str,
+    pub(crate) kind: &'static str,
     /// The cause in a sentence, without a full stop.
-    pub why: String,
+    pub(crate) why: String,
     /// True if real clients fail in this way when the two sides are set up differently, and scanners do not.
-    pub is_mismatch: bool,
+    pub(crate) is_mismatch: bool,
     /// Number of these connections.
-    pub rejected: u64,
+    pub(crate) rejected: u64,
     /// Number of all new connections.
-    pub connections: u64,
+    pub(crate) connections: u64,
 }
 
 fn if_frequent(finding: Finding, rejected: u64, of: u64) -> Option<Finding> {

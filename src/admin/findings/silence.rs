@@ -23,35 +23,35 @@ const LAPSES: Duration = Duration::from_secs(3);
 
 /// One second of a route, a cluster or an endpoint.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Activity {
+pub(crate) struct Activity {
     /// True if a response of any kind has come.
-    pub has_responded: bool,
+    pub(crate) has_responded: bool,
     /// Requests that have begun.
-    pub arrived: u64,
+    pub(crate) arrived: u64,
     /// Requests that wait for a response now.
-    pub waiting: u64,
+    pub(crate) waiting: u64,
     /// True if one of them has waited for a second or more.
-    pub has_old_request: bool,
+    pub(crate) has_old_request: bool,
     /// Requests whose clients gave up after a second or more.
-    pub given_up: u64,
+    pub(crate) given_up: u64,
 }
 
 /// A service that hangs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Hang {
+pub(crate) struct Hang {
     /// Start of the silence.
-    pub since: Moment,
+    pub(crate) since: Moment,
     /// Length of the silence.
-    pub length: Duration,
+    pub(crate) length: Duration,
     /// Requests that wait.
-    pub waiting: u64,
+    pub(crate) waiting: u64,
     /// Requests that clients have given up during the silence.
-    pub given_up: u64,
+    pub(crate) given_up: u64,
 }
 
 /// Follows the activity of one route, cluster or endpoint.
 #[derive(Debug, Default)]
-pub struct SilenceWatch {
+pub(crate) struct SilenceWatch {
     silence: Option<Silence>,
     /// Length of a recent silence that ended in a response for which the clients had waited.
     tolerated: Duration,
@@ -68,7 +68,7 @@ struct Silence {
 
 impl SilenceWatch {
     /// Takes the activity of the second before `now`.
-    pub fn observe(&mut self, activity: Activity, now: Moment) -> Option<Hang> {
+    pub(crate) fn observe(&mut self, activity: Activity, now: Moment) -> Option<Hang> {
         let is_awaited = activity.has_old_request || activity.given_up > 0;
         if activity.has_responded {
             match self.silence.take() {
@@ -112,7 +112,7 @@ impl SilenceWatch {
 
     /// True while requests wait in vain.
     #[must_use]
-    pub const fn is_silent(&self) -> bool {
+    pub(crate) const fn is_silent(&self) -> bool {
         self.silence.is_some()
     }
 }
@@ -120,7 +120,7 @@ impl SilenceWatch {
 impl Hang {
     /// Words that can follow the name of what hangs.
     #[must_use]
-    pub fn words(&self) -> String {
+    pub(crate) fn words(&self) -> String {
         format!("has not responded for {}", span(self.length))
     }
 }

@@ -10,7 +10,7 @@ const ADVISED: usize = 4;
 
 /// The problem of a cluster that has learned these patterns, the busiest first; none without any.
 #[must_use]
-pub fn writing_reads(cluster: &str, patterns: &[ShownPattern]) -> Option<Finding> {
+pub(crate) fn writing_reads(cluster: &str, patterns: &[ShownPattern]) -> Option<Finding> {
     let mut distinct: Vec<&ShownPattern> = Vec::new();
     // Patterns that differ only in their query look the same.
     for pattern in patterns {

@@ -84,7 +84,7 @@ pub struct Handover {
     /// Gets the connection to the new process once that serves.
     pub(crate) link: Option<oneshot::Sender<StdUnixStream>>,
     /// Time limit for the new process to become ready.
-    pub wait_limit: Duration,
+    pub(crate) wait_limit: Duration,
 }
 
 impl Handover {

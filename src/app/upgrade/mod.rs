@@ -45,13 +45,14 @@ use serde::{Deserialize, Serialize};
 pub use giver::{Handover, NotReplaced};
 pub(crate) use key_sets::KeySet;
 pub use successor::Successor;
-pub use taker::{Inherited, distribute};
+pub use taker::Inherited;
+pub(crate) use taker::distribute;
 
 /// Environment variable of the new process, with the highest version of the handover protocol that the old one supports.
-pub const VARIABLE: &str = "BELLWETHER_UPGRADE";
+pub(crate) const VARIABLE: &str = "BELLWETHER_UPGRADE";
 
 /// Default time limit for the new process to become ready; see [`Handover::wait_limit`].
-pub const TIME_LIMIT: Duration = Duration::from_secs(30);
+pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 /// Version of the handover protocol. The content of the state has its own version.
 const VERSION: u32 = 1;

@@ -149,7 +149,7 @@ impl Inherited {
     ///
     /// The caller must accept from **all** of them, with any number of workers (see [`distribute`]): the kernel spreads
     /// new connections over all sockets of the group, and those on an unserved socket would hang.
-    pub fn take(&mut self, key: &str) -> Option<Vec<BoundSocket>> {
+    pub(crate) fn take(&mut self, key: &str) -> Option<Vec<BoundSocket>> {
         let taken: Vec<BoundSocket> = self
             .sockets
             .extract_if(.., |(of, _)| of == key)
@@ -160,7 +160,7 @@ impl Inherited {
 
     /// Keys of sockets that have not been taken, each once. Their listeners are not in the new configuration. The sockets
     /// are closed when this value is dropped.
-    pub fn keys(&self) -> Vec<&str> {
+    pub(crate) fn keys(&self) -> Vec<&str> {
         let mut keys: Vec<&str> = self.sockets.iter().map(|(key, _)| key.as_str()).collect();
         keys.sort_unstable();
         keys.dedup();
@@ -173,7 +173,7 @@ impl Inherited {
     }
 
     /// State from the old process.
-    pub fn state(&self) -> &[u8] {
+    pub(crate) fn state(&self) -> &[u8] {
         &self.state
     }
 
@@ -182,7 +182,7 @@ impl Inherited {
     ///
     /// The old process is gone or no longer waits. If it gave up, it will stop this process; if it crashed, this process
     /// is the only one left. In both cases this process should continue to serve.
-    pub fn report_ready(mut self) -> io::Result<()> {
+    pub(crate) fn report_ready(mut self) -> io::Result<()> {
         self.peer.write_all(&[READY])?;
         let mut go = [0];
         self.peer.read_exact(&mut go)?;
@@ -209,7 +209,7 @@ impl Inherited {
 ///
 /// # Errors
 /// The kernel cannot duplicate a descriptor, for example because none is left.
-pub fn distribute(sockets: Vec<BoundSocket>, workers: usize) -> io::Result<Vec<Vec<BoundSocket>>> {
+pub(crate) fn distribute(sockets: Vec<BoundSocket>, workers: usize) -> io::Result<Vec<Vec<BoundSocket>>> {
     let mut shares: Vec<Vec<BoundSocket>> = (0..workers).map(|_| Vec::new()).collect();
     let given = sockets.len();
     if given == 0 || workers == 0 {

@@ -29,7 +29,7 @@ const PROXY_USER: u32 = 64102;
 
 /// Changes or shows the capture rules of this network namespace.
 #[derive(Debug, Args)]
-pub struct CaptureArgs {
+pub(crate) struct CaptureArgs {
     #[command(subcommand)]
     action: CaptureAction,
 }
@@ -80,7 +80,7 @@ struct CommaList<T>(Vec<T>);
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &CaptureArgs) -> ExitCode {
+pub(crate) fn run(args: &CaptureArgs) -> ExitCode {
     let (verb, done) = match &args.action {
         CaptureAction::Install(args) => match args.rules().and_then(refuse_host) {
             Ok(rules) => ("install", capture::install(&rules).and_then(|()| show())),

@@ -39,7 +39,7 @@ use bellwether_net::SocketAddress;
 
 /// Starts small services and the proxy in front of them, to try things out.
 #[derive(Debug, Args)]
-pub struct DemoArgs {
+pub(crate) struct DemoArgs {
     /// Address on which the proxy listens
     #[arg(long, default_value = "127.0.0.1:8080", value_name = "ADDRESS")]
     listen: SocketAddr,
@@ -91,7 +91,7 @@ struct Services {
 
 /// Runs the command.
 #[must_use]
-pub fn run(args: &DemoArgs) -> ExitCode {
+pub(crate) fn run(args: &DemoArgs) -> ExitCode {
     let began = Instant::now();
     let given = match run::Given::receive() {
         Ok(given) => given,

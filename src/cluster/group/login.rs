@@ -21,7 +21,7 @@ pub use super::user::Login;
 use bellwether_message::protobuf;
 
 /// Least time between two logins.
-pub const PAUSE: Duration = Duration::from_secs(5);
+pub(crate) const PAUSE: Duration = Duration::from_secs(5);
 
 /// Reaction to a refused question.
 #[derive(Debug)]

@@ -101,15 +101,6 @@ impl GroupSnapshot {
             .is_some_and(|known| known.role == Role::Reserved)
     }
 
-    /// The members that these endpoints are.
-    pub fn members(&self, endpoints: &[Endpoint], places: &[u32]) -> Set {
-        let members = places.iter().filter_map(|place| {
-            let endpoint = endpoints.get(*place as usize)?;
-            self.member(*place as usize, endpoint.state.id)
-        });
-        members.collect()
-    }
-
     /// Availability of a member for requests, which is that of its best endpoint. A silent one comes last: its kernel may accept
     /// connections that nobody serves.
     pub fn status(&self, cluster: &Cluster, member: Member, now: Moment) -> MemberStatus {

@@ -42,7 +42,8 @@ use bellwether_core::Moment;
 use bellwether_core::budget::{self, Spent};
 use http::HeaderName;
 
-pub use self::shared::{FALLBACK_WINDOW, FastPolling, Group, GroupSnapshot, MemberCondition, Replicated};
+pub(crate) use self::shared::Replicated;
+pub use self::shared::{FALLBACK_WINDOW, FastPolling, Group, GroupSnapshot, MemberCondition};
 use bellwether_telemetry::ClusterMetrics;
 use question::FactLocation;
 use refusals::Refusals;
@@ -140,14 +141,19 @@ impl Leadership {
     }
 
     /// Counts a read that replicas should answer.
-    pub fn offer_to_replicas(&self, now: Moment) {
+    pub(crate) fn offer_to_replicas(&self, now: Moment) {
         if self.fallback.is_some() {
             self.group.fallbacks.offer(now);
         }
     }
 
     /// Asks whether the leader may answer one more read that replicas should have answered, and pays for it.
-    pub fn may_fall_back(&self, metrics: &ClusterMetrics, now: Moment, paid: &mut Option<Spent>) -> bool {
+    pub(crate) fn may_fall_back(
+        &self,
+        metrics: &ClusterMetrics,
+        now: Moment,
+        paid: &mut Option<Spent>,
+    ) -> bool {
         let Some(settings) = &self.fallback else {
             return true;
         };
@@ -175,7 +181,7 @@ impl Leadership {
 
     /// Tells an elected group that an endpoint is out of service. If the endpoint leads, requests wait for the next leader from
     /// now on, instead of being refused.
-    pub fn is_out(&self, id: u64, now: Moment) {
+    pub(crate) fn is_out(&self, id: u64, now: Moment) {
         let snapshot = self.group.snapshot();
         let leads = snapshot
             .view

@@ -34,7 +34,7 @@ pub const MAX_ANSWER: usize = 4 << 20;
 
 /// Highest epoch that is accepted. A number above was negative, or does not come from an election; accepting it once would
 /// exclude all future leaders.
-pub const HIGHEST_EPOCH: u64 = i64::MAX as u64;
+pub(crate) const HIGHEST_EPOCH: u64 = i64::MAX as u64;
 
 /// Question that is sent to every endpoint of a cluster.
 #[derive(Debug, Clone)]
@@ -288,7 +288,7 @@ impl AnswerCondition {
     }
 
     /// Condition for a value alone.
-    pub const fn value(place: FactLocation, test: Test) -> Self {
+    pub(crate) const fn value(place: FactLocation, test: Test) -> Self {
         Self {
             status: Vec::new(),
             value: Some((place, test)),

@@ -158,7 +158,7 @@ impl LeaderQueue {
     }
 
     /// Sets whether there is a leader. That is asked under the lock, so that no thread overwrites a newer answer with its older one.
-    pub fn set_leader(&self, has_leader: impl FnOnce() -> bool, limits: &HoldLimits, now: Moment) {
+    pub(crate) fn set_leader(&self, has_leader: impl FnOnce() -> bool, limits: &HoldLimits, now: Moment) {
         let mut inner = self.inner.lock();
         if has_leader() {
             inner.hold.leader(now);
@@ -251,30 +251,6 @@ impl LeaderQueue {
     /// Number of requests that were refused or gave up for this reason.
     pub fn count(&self, why: HoldRefusal) -> u64 {
         self.inner.lock().hold.count(why)
-    }
-
-    /// Waits until the request may go to the leader. Returns at once, without a pass, if there is a leader and no other
-    /// request waits. `size` is that of the body, if known; if not, the beginning of `body` is read meanwhile.
-    ///
-    /// # Errors
-    /// Reason why the request did not wait, or gave up. Dropping the future leaves the queue.
-    pub async fn wait(
-        this: &Arc<Self>,
-        limits: &HoldLimits,
-        size: Option<u64>,
-        body: &Replay,
-        until: Moment,
-        wheel: &Wheel,
-    ) -> Result<Option<Pass>, HoldRefusal> {
-        let phase = Cell::new(Phase::Queue);
-        Self::hold(
-            this,
-            limits,
-            &mut WaitingRequest::new(size, body, &phase),
-            || until,
-            wheel,
-        )
-        .await
     }
 
     /// The same for a client of any protocol. Its own limit, `until`, may move while it waits.
@@ -424,16 +400,10 @@ impl Drop for Stand {
 }
 
 impl Pass {
-    /// Notes that the leader has responded, which frees the place for the next request. Dropping the pass does the same.
-    pub fn succeeded(self) {}
-
     /// Notes that no leader was there, so that the others wait for the next one.
-    pub fn failed(mut self) {
+    pub(crate) fn failed(mut self) {
         self.has_missed_leader = true;
     }
-
-    /// Frees the place without waiting for the response.
-    pub fn skip(self) {}
 }
 
 impl Drop for Pass {

@@ -20,7 +20,7 @@ use bellwether_message::grpc::{self, GRPC_MESSAGE, GrpcCode};
 use bellwether_net::SocketAddress;
 
 /// Greatest length of content that is read to recognize a refusal. Refusals are short.
-pub const MOST_CONTENT: usize = 4 << 10;
+pub(crate) const MOST_CONTENT: usize = 4 << 10;
 
 /// Field by which an upstream reports a higher epoch than that of the write.
 const STALE_EPOCH: HeaderName = HeaderName::from_static("x-bellwether-stale-epoch");
@@ -270,7 +270,7 @@ impl Refusals {
 }
 
 /// Epoch that an upstream has seen, if it refuses a write with an older one.
-pub fn seen_epoch(headers: &Headers) -> Option<Epoch> {
+pub(crate) fn seen_epoch(headers: &Headers) -> Option<Epoch> {
     headers.get(&STALE_EPOCH)?.as_str()?.parse().ok()
 }
 

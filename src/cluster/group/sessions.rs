@@ -64,7 +64,7 @@ struct Generations {
 }
 
 /// Number of sessions after which the older generation is forgotten.
-pub const GENERATION: usize = 32_768;
+pub(crate) const GENERATION: usize = 32_768;
 
 impl Remembered {
     /// Knows nothing of what sessions have seen before `now`.
@@ -84,7 +84,7 @@ impl Remembered {
     }
 
     /// State that a session has seen, if remembered.
-    pub fn restore(&self, session: u64) -> Option<TokenEntry> {
+    pub(crate) fn restore(&self, session: u64) -> Option<TokenEntry> {
         self.recall(session, Moment::ZERO).map(|(entry, _)| entry)
     }
 
@@ -102,7 +102,7 @@ impl Remembered {
     }
 
     /// Adds a new entry to a session, and returns the combined one, as far as histories are connected.
-    pub fn note(&self, session: u64, seen: &TokenEntry, forks: &Forks) -> TokenEntry {
+    pub(crate) fn note(&self, session: u64, seen: &TokenEntry, forks: &Forks) -> TokenEntry {
         self.add(session, seen, Moment::ZERO, forks)
     }
 
@@ -129,7 +129,7 @@ impl Remembered {
     }
 
     /// Forgets what a session has seen.
-    pub fn forget(&self, session: u64) {
+    pub(crate) fn forget(&self, session: u64) {
         let mut state = self.state.lock();
         for generation in &mut state.generations {
             generation.remove(&session);

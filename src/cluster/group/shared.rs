@@ -71,7 +71,7 @@ impl Group {
     }
 
     /// Sets the name servers that are asked for the name of the leader.
-    pub fn set_name_servers(&self, servers: Option<Vec<std::net::SocketAddr>>) {
+    pub(crate) fn set_name_servers(&self, servers: Option<Vec<std::net::SocketAddr>>) {
         *self.name_servers.lock() = servers;
     }
 
@@ -163,7 +163,7 @@ impl Group {
     }
 
     /// Has members asked, unless their last question was sent at `since` or later.
-    pub fn ask_after(&self, members: impl IntoIterator<Item = Member>, since: Moment) {
+    pub(crate) fn ask_after(&self, members: impl IntoIterator<Item = Member>, since: Moment) {
         let (snapshot, mut awaited) = (self.snapshot(), self.awaited.lock());
         for (member, id) in (members.into_iter()).filter_map(|member| Some((member, snapshot.id(member)?))) {
             awaited.0.insert(member);
@@ -179,11 +179,6 @@ impl Group {
         self.awaited.lock().1.get(&id).copied().unwrap_or_default()
     }
 
-    /// Members whose position has been asked for since the last call.
-    pub fn take_awaited(&self) -> group::Set {
-        std::mem::take(&mut self.awaited.lock().0)
-    }
-
     /// True if the leader's answers have no position although they should, as those of MySQL without GTIDs.
     pub fn lacks_positions(&self) -> bool {
         // Ordering: Relaxed, here and below; lone values.
@@ -195,21 +190,6 @@ impl Group {
         self.lacks_positions.store(lacks, Ordering::Relaxed);
     }
 
-    /// Notes that an operator accepts the primaries that are [behind](MemberCondition::Behind). False if there is none. What lets
-    /// them lead is [`GroupEvent::AcceptEpoch`].
-    pub fn accept_behind(&self) -> bool {
-        let has_one =
-            (self.snapshot().members.iter()).any(|member| member.condition == MemberCondition::Behind);
-        self.is_behind_accepted.store(has_one, Ordering::Relaxed);
-        self.wake();
-        has_one
-    }
-
-    /// True once after [`accept_behind`](Self::accept_behind).
-    pub fn take_acceptance(&self) -> bool {
-        self.is_behind_accepted.swap(false, Ordering::Relaxed)
-    }
-
     /// Sets what the last question to a member has shown besides its report.
     pub fn set_condition(&self, member: Member, condition: MemberCondition) {
         let mut state = self.state.lock();
@@ -217,11 +197,6 @@ impl Group {
         if known.is_some_and(|known| std::mem::replace(&mut known.condition, condition) != condition) {
             self.publish(&state, true);
         }
-    }
-
-    /// Applies [`GroupState::set_disputed`].
-    pub fn set_disputed(&self, members: &[Member]) {
-        self.state.lock().core.set_disputed(members);
     }
 
     /// Applies [`GroupState::set_unrivalled`].
@@ -254,7 +229,7 @@ impl Group {
     }
 
     /// Size of the group for `ack`: the leader, and the copies that could be promoted in its place.
-    pub fn promotable(&self, leader: &Leader) -> usize {
+    pub(crate) fn promotable(&self, leader: &Leader) -> usize {
         let snapshot = self.snapshot();
         1 + self
             .copies
@@ -263,7 +238,7 @@ impl Group {
     }
 
     /// Waits until `copies` of the [`promotable`](Self::promotable) members besides the leader have a write.
-    pub async fn replicated(
+    pub(crate) async fn replicated(
         &self,
         leader: &Leader,
         (lineage, position): (Lineage, &Position),
@@ -319,7 +294,7 @@ impl Group {
     }
 
     /// Leaves effects to the keeper of the group.
-    pub fn queue_effects(&self, effects: Vec<Effect>) {
+    pub(crate) fn queue_effects(&self, effects: Vec<Effect>) {
         if effects.is_empty() {
             return;
         }
@@ -353,7 +328,7 @@ impl Group {
     }
 
     /// Sets the members to the databases of these endpoints.
-    pub fn set_databases(
+    pub(crate) fn set_databases(
         &self,
         settings: &GroupSettings,
         endpoints: Vec<(u64, Location)>,
@@ -523,7 +498,7 @@ impl Drop for FastPolling<'_> {
 
 /// Result of waiting for the replicas of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Replicated {
+pub(crate) enum Replicated {
     /// Enough members have the write.
     Yes,
     /// Too few had it in time.

@@ -51,14 +51,14 @@ impl LeaderSources {
     }
 
     /// Kind of the epochs that members report.
-    pub fn epochs(&self) -> EpochKind {
+    pub(crate) fn epochs(&self) -> EpochKind {
         let reading = self.question.as_ref().map(|question| &question.reading);
         let asked = reading.and_then(|reading| reading.epoch.as_ref());
         asked.map_or(EpochKind::Application, |(kind, _)| *kind)
     }
 
     /// Type of the positions that members report.
-    pub fn positions(&self) -> PositionType {
+    pub(crate) fn positions(&self) -> PositionType {
         let reading = self.question.as_ref().map(|question| &question.reading);
         let asked = reading.and_then(|reading| reading.position.as_ref());
         asked.map_or(PositionType::U64, |(kind, _)| *kind)

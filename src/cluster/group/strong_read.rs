@@ -33,9 +33,9 @@ pub struct StrongRead {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LocalRead {
     /// Query parameter to add.
-    pub parameter: &'static str,
+    pub(crate) parameter: &'static str,
     /// Parameters by which a client requests a freshness itself; with one of them nothing is added.
-    pub unless: &'static [&'static str],
+    pub(crate) unless: &'static [&'static str],
 }
 
 impl LocalRead {

@@ -126,7 +126,7 @@ impl Sharing {
 
 /// Connections of one endpoint that one worker can use.
 #[derive(Debug)]
-pub struct Pool {
+pub(crate) struct Pool {
     speaks: Speaks,
     sharing: Sharing,
     /// True if nobody has asked for HTTP/2 or for few connections, so that its requests meet on one only where they must.
@@ -343,7 +343,7 @@ impl Pools {
     }
 
     /// Number of idle and shared connections, for inspection.
-    pub fn connections(&self) -> usize {
+    pub(crate) fn connections(&self) -> usize {
         self.inner
             .pools
             .borrow()

@@ -326,12 +326,6 @@ impl Cluster {
             .position(|endpoint| self.is_led_by(endpoint, now))
     }
 
-    /// The catalog of a database to which a client has logged in.
-    #[must_use]
-    pub fn catalog(&self, database: &str, now: Moment) -> Arc<SharedCatalog> {
-        self.catalog_for(database, None, now)
-    }
-
     /// The same for a listener on which only these extensions pin a session.
     #[must_use]
     pub fn catalog_for(
@@ -358,14 +352,6 @@ impl Cluster {
         });
         all.entry(database.to_owned()).or_default().push(Arc::clone(&new));
         new
-    }
-
-    /// Reads a catalog from the primary. The caller limits the time.
-    ///
-    /// # Errors
-    /// There is none, or it cannot be asked.
-    pub async fn load_catalog(&self, database: &str, now: Moment) -> Result<Catalog, Failure> {
-        self.load_catalog_for(database, None, now).await
     }
 
     /// The same for a listener on which only these extensions pin a session.

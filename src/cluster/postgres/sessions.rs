@@ -203,15 +203,6 @@ impl Registration {
     pub fn poll_order(&mut self, task: &mut Context<'_>) -> Poll<SessionOrder> {
         std::task::ready!(self.orders.poll_recv(task)).map_or(Poll::Pending, Poll::Ready)
     }
-
-    /// The next request to cancel. Other orders are dropped.
-    pub fn poll_cancel(&mut self, task: &mut Context<'_>) -> Poll<Cancel> {
-        loop {
-            if let SessionOrder::Cancel(cancel) = std::task::ready!(self.poll_order(task)) {
-                return Poll::Ready(cancel);
-            }
-        }
-    }
 }
 
 impl Drop for Registration {
@@ -313,12 +304,6 @@ impl Cluster {
         for settled in all {
             _ = settled.await;
         }
-    }
-
-    /// Number of sessions of PostgreSQL that have a statement or a transaction at the primary.
-    #[must_use]
-    pub fn open_transactions(&self) -> usize {
-        self.census().busy
     }
 
     /// Counts them more closely.

@@ -10,7 +10,7 @@ use bellwether_net::Io;
 use bellwether_remote::grpc::{Call, GrpcReply};
 
 /// Method that reports whether a service serves. The request has the name of the service in field 1.
-pub const HEALTH: &str = "/grpc.health.v1.Health/Check";
+pub(crate) const HEALTH: &str = "/grpc.health.v1.Health/Check";
 
 /// Asks whether a service serves; the empty name stands for the whole server.
 pub(super) async fn ask(io: Io, host: &str, is_tls: bool, service: &str) -> Checked {

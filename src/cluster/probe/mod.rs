@@ -26,7 +26,8 @@ use http::{HeaderValue, Request, Response, Version};
 use http_body_util::Full;
 
 pub use self::outcome::{CheckOutcome, Checked};
-pub use self::settings::{CheckKind, CheckSettings, Http2Fallback, HttpCheck, MAX_BODY};
+pub(crate) use self::settings::MAX_BODY;
+pub use self::settings::{CheckKind, CheckSettings, Http2Fallback, HttpCheck};
 pub use self::steps::Step;
 use super::connect::announce;
 use super::{Cluster, Endpoint, MeshHop, drill};
@@ -38,7 +39,7 @@ use bellwether_net::{Address, Io, SocketAddress, proxy_protocol};
 use bellwether_remote::Client;
 use bellwether_remote::discovery::CHECK_PORT_LABEL;
 use bellwether_remote::grpc::{Call, GrpcReply};
-pub use grpc::HEALTH;
+pub(crate) use grpc::HEALTH;
 
 /// Destination of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -140,7 +141,7 @@ pub async fn stream(target: &CheckTarget) -> Result<(Io, String), CheckOutcome> 
 }
 
 /// Makes one check, with `timeout` as its time limit.
-pub async fn check(target: &CheckTarget, settings: &CheckSettings, timeout: Duration) -> Checked {
+pub(crate) async fn check(target: &CheckTarget, settings: &CheckSettings, timeout: Duration) -> Checked {
     check_again(target, settings, &AtomicBool::new(false), timeout).await
 }
 
@@ -149,7 +150,7 @@ pub async fn check(target: &CheckTarget, settings: &CheckSettings, timeout: Dura
 ///
 /// HTTP/1.1 comes first even in a cluster with HTTP/2. Many gRPC servers have their health path only there, and give
 /// every HTTP/2 request to gRPC, whose response says nothing about that path.
-pub async fn check_again(
+pub(crate) async fn check_again(
     target: &CheckTarget,
     settings: &CheckSettings,
     needs_http2: &AtomicBool,

@@ -10,7 +10,7 @@ use bellwether_net::tls::{Alpn, ClientTls};
 use bellwether_route::Pattern;
 
 /// Number of bytes of a response body that are examined.
-pub const MAX_BODY: usize = 4 << 10;
+pub(crate) const MAX_BODY: usize = 4 << 10;
 
 /// Settings of a health check.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -24,9 +24,9 @@ use bellwether_core::backoff::exponential;
 use bellwether_core::moment::Moment;
 
 /// Maximum number of writes in flight to one endpoint.
-pub const WINDOW: usize = 64;
+pub(crate) const WINDOW: usize = 64;
 /// Age in milliseconds above which a late write is dropped.
-pub const MAX_AGE_MS: u64 = 3 * 3_600_000;
+pub(crate) const MAX_AGE_MS: u64 = 3 * 3_600_000;
 /// Maximum number of late writes of one endpoint. Each needs memory, even if its body is in a file.
 const MAX_LATE_WRITES: u64 = 1_000_000;
 /// Failed tries at one endpoint after which it no longer gets a write that none has applied.

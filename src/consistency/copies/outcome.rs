@@ -121,7 +121,7 @@ impl IncompleteCause {
 
     /// True if the endpoint may just as well have all writes.
     #[must_use]
-    pub const fn is_doubt(self) -> bool {
+    pub(crate) const fn is_doubt(self) -> bool {
         matches!(self, Self::Unknown | Self::Overtaken)
     }
 }

@@ -24,21 +24,6 @@ pub enum Malformed {
     Trailing,
 }
 
-impl Malformed {
-    /// Name in counters and explanations.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Truncated => "truncated",
-            Self::Number => "number",
-            Self::Alphabet => "alphabet",
-            Self::Unknown => "unknown",
-            Self::Content => "content",
-            Self::Trailing => "trailing",
-        }
-    }
-}
-
 /// Input that is still to be read.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct ByteReader<'a> {

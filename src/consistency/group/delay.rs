@@ -13,9 +13,9 @@ use super::position::Position;
 /// A position of the leader, and the time since which it is known.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Reached {
-    pub lineage: Lineage,
-    pub position: Position,
-    pub at: Moment,
+    pub(crate) lineage: Lineage,
+    pub(crate) position: Position,
+    pub(crate) at: Moment,
 }
 
 impl Reached {
@@ -27,7 +27,7 @@ impl Reached {
 /// Delay of one replica.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Delay {
-    pub estimate: Duration,
+    pub(crate) estimate: Duration,
     /// The oldest position that it is not known to have.
     awaited: Option<Reached>,
 }

@@ -27,7 +27,7 @@ use bellwether_core::moment::Moment;
 use super::epoch::{Epoch, EpochKind};
 
 /// Share of a lease that applications are promised.
-pub const SHARE: f64 = 0.8;
+pub(crate) const SHARE: f64 = 0.8;
 
 /// Lease with a holder, as a registry has it.
 #[derive(Debug, Clone, PartialEq)]

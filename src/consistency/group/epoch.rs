@@ -49,7 +49,7 @@ pub enum EpochKind {
 
 /// Guarantee of an order of leaders, the weakest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum EpochGuarantee {
+pub(crate) enum EpochGuarantee {
     /// Keeps this proxy from flapping, and says nothing about the system.
     Routing,
     /// Can be lost, and then starts anew.
@@ -75,7 +75,7 @@ pub struct Epoch {
 
 impl EpochKind {
     /// Every kind.
-    pub const ALL: [Self; 12] = [
+    pub(crate) const ALL: [Self; 12] = [
         Self::EtcdElection,
         Self::EtcdKey,
         Self::K8sLease,
@@ -111,13 +111,13 @@ impl EpochKind {
 
     /// Kind of that name.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
+    pub(crate) fn named(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.name() == name)
     }
 
     /// Guarantee of the order.
     #[must_use]
-    pub const fn trust(self) -> EpochGuarantee {
+    pub(crate) const fn trust(self) -> EpochGuarantee {
         match self {
             Self::EtcdElection
             | Self::EtcdKey
@@ -138,20 +138,6 @@ impl EpochKind {
     pub(super) fn from_byte(byte: u8) -> Result<Self, Malformed> {
         let known = Self::ALL.into_iter().find(|kind| *kind as u8 == byte);
         known.ok_or(Malformed::Unknown)
-    }
-}
-
-impl EpochGuarantee {
-    /// Name in explanations.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Routing => "routing",
-            Self::Advisory => "advisory",
-            Self::Weak => "weak",
-            Self::Medium => "medium",
-            Self::Strong => "strong",
-        }
     }
 }
 

@@ -26,15 +26,6 @@ pub enum WriteOutcome {
 }
 
 impl WriteOutcome {
-    /// Every outcome.
-    pub const ALL: [Self; 5] = [
-        Self::NotExecuted,
-        Self::Refused,
-        Self::Unknown,
-        Self::ExecutedByStaleLeader,
-        Self::ExecutedUnreplicated,
-    ];
-
     /// Name in the header.
     #[must_use]
     pub const fn name(self) -> &'static str {

@@ -155,11 +155,11 @@ pub struct Hold {
 
 impl Hold {
     /// Number of failovers in a row for which requests wait.
-    pub const ROW: u32 = 3;
+    pub(crate) const ROW: u32 = 3;
 
     /// A hold without waiting requests.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self::default()
     }
 
@@ -324,11 +324,6 @@ impl Hold {
         self.settle(now);
     }
 
-    /// The same as [`succeeded`](Self::succeeded), for a request whose result is not known.
-    pub fn skipped(&mut self, now: Moment) {
-        self.settle(now);
-    }
-
     /// Records that a request did not reach a leader: the others wait until there is a new claim of one.
     pub fn failed(&mut self) {
         if let HoldState::Ramp(since, _) = self.state {
@@ -337,7 +332,7 @@ impl Hold {
     }
 
     /// Does nothing: an end that may be the fault of the request itself holds up no other request.
-    pub fn ended_badly(&mut self) {}
+    pub(crate) fn ended_badly(&mut self) {}
 
     /// Records that a waiting request gave up, with a body of this size.
     pub fn left(&mut self, body: u64, why: HoldRefusal) {
@@ -365,7 +360,7 @@ impl Hold {
 
     /// Number of requests that would have waited in [`Mode::Enforce`].
     #[must_use]
-    pub const fn would(&self) -> u64 {
+    pub(crate) const fn would(&self) -> u64 {
         self.would
     }
 

@@ -39,7 +39,7 @@ impl Lineage {
 
     /// Bytes for a token or file.
     #[must_use]
-    pub const fn to_bytes(self) -> [u8; 4] {
+    pub(crate) const fn to_bytes(self) -> [u8; 4] {
         self.0.to_be_bytes()
     }
 }
@@ -102,22 +102,9 @@ pub enum Coverage {
     Unknown,
 }
 
-impl Coverage {
-    /// Name in explanations.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::Covered => "covered",
-            Self::NotYet => "not_yet",
-            Self::Lost => "lost",
-            Self::Unknown => "unknown",
-        }
-    }
-}
-
 impl Forks {
     /// Largest number of forks that are kept.
-    pub const MOST: usize = 64;
+    pub(crate) const MOST: usize = 64;
 
     /// No forks.
     #[must_use]

@@ -173,7 +173,7 @@ impl Observation {
 
 impl ObservationSource {
     /// Number of sources.
-    pub const COUNT: usize = 10;
+    pub(crate) const COUNT: usize = 10;
 
     /// Name in metrics and explanations.
     #[must_use]
@@ -194,7 +194,7 @@ impl ObservationSource {
 
     /// True if reports of this source come from the endpoint itself.
     #[must_use]
-    pub const fn is_own(self) -> bool {
+    pub(crate) const fn is_own(self) -> bool {
         match self {
             Self::HttpProbe | Self::GrpcProbe | Self::Heartbeat => true,
             Self::Static

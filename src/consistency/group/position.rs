@@ -60,11 +60,11 @@ pub enum NotAPosition {
 
 impl PositionType {
     /// Every type.
-    pub const ALL: [Self; 3] = [Self::U64, Self::Lsn, Self::Vector];
+    pub(crate) const ALL: [Self; 3] = [Self::U64, Self::Lsn, Self::Vector];
 
     /// Name in messages.
     #[must_use]
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::U64 => "u64",
             Self::Lsn => "lsn",
@@ -74,7 +74,7 @@ impl PositionType {
 
     /// Example of a position of this type, for messages.
     #[must_use]
-    pub const fn example(self) -> &'static str {
+    pub(crate) const fn example(self) -> &'static str {
         match self {
             Self::U64 => "184467",
             Self::Lsn => "16/B374D848 or 97500059720",
@@ -106,7 +106,7 @@ impl PositionType {
 impl Position {
     /// Type of the position.
     #[must_use]
-    pub const fn kind(&self) -> PositionType {
+    pub(crate) const fn kind(&self) -> PositionType {
         match self {
             Self::U64(_) => PositionType::U64,
             Self::Lsn(_) => PositionType::Lsn,
@@ -127,7 +127,7 @@ impl Position {
 
     /// Least position that covers both; `None` for positions of different types.
     #[must_use]
-    pub fn join(&self, other: &Self) -> Option<Self> {
+    pub(crate) fn join(&self, other: &Self) -> Option<Self> {
         match (self, other) {
             (Self::U64(a), Self::U64(b)) => Some(Self::U64(*a.max(b))),
             (Self::Lsn(a), Self::Lsn(b)) => Some(Self::Lsn(*a.max(b))),
@@ -138,7 +138,7 @@ impl Position {
 
     /// Distance by which this position is ahead of `other`, where the type counts: replication lag in positions or bytes.
     #[must_use]
-    pub const fn distance(&self, other: &Self) -> Option<u64> {
+    pub(crate) const fn distance(&self, other: &Self) -> Option<u64> {
         match (self, other) {
             (Self::U64(a), Self::U64(b)) | (Self::Lsn(a), Self::Lsn(b)) => Some(a.saturating_sub(*b)),
             _ => None,
@@ -336,10 +336,10 @@ fn ascending<K: Ord, V>(map: &BTreeMap<K, V>, next: &K) -> Result<(), Malformed>
 }
 
 /// Longest text that is parsed, in bytes.
-pub const MAX_TEXT: usize = 16 * 1024;
+pub(crate) const MAX_TEXT: usize = 16 * 1024;
 
 /// Largest number of nodes of one position.
-pub const MAX_PARTS: usize = 1024;
+pub(crate) const MAX_PARTS: usize = 1024;
 
 #[cfg(test)]
 pub(super) mod tests {

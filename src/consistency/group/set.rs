@@ -53,7 +53,7 @@ impl Set {
     }
 
     /// Removes a member.
-    pub fn remove(&mut self, member: Member) {
+    pub(crate) fn remove(&mut self, member: Member) {
         let (word, bit) = (member.index() / 64, 1u64 << (member.index() % 64));
         match word {
             0 => self.first &= !bit,

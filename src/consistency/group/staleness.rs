@@ -33,16 +33,16 @@ struct LeaderSample {
 
 /// Positions of the leader over time, the oldest first.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Samples {
+pub(crate) struct Samples {
     kept: Vec<LeaderSample>,
 }
 
 impl Samples {
     /// Largest number of samples that are kept.
-    pub const MOST: usize = 64;
+    pub(crate) const MOST: usize = 64;
 
     /// Records that the leader was at `position` when asked at `sent_at`. Ignored if a later sample is known.
-    pub fn record(&mut self, sent_at: Moment, lineage: Lineage, position: &Position) {
+    pub(crate) fn record(&mut self, sent_at: Moment, lineage: Lineage, position: &Position) {
         if let Some(last) = self.kept.last_mut() {
             if sent_at <= last.sent_at {
                 return;
@@ -70,7 +70,7 @@ impl Samples {
     /// Time of the latest request whose position is contained in `position` of `lineage`: everything that was committed
     /// before is in it. `None` where nothing is proven.
     #[must_use]
-    pub fn proven(&self, lineage: Lineage, position: &Position, forks: &Forks) -> Option<Moment> {
+    pub(crate) fn proven(&self, lineage: Lineage, position: &Position, forks: &Forks) -> Option<Moment> {
         let contained = |sample: &&LeaderSample| {
             let wanted = (sample.lineage, &sample.position);
             forks.satisfies((lineage, position), wanted) == Coverage::Covered
@@ -89,7 +89,7 @@ impl Samples {
 /// `update` is the time at which the server was asked, by the proxy's clock; `last_write` is in milliseconds of the
 /// server's own.
 #[must_use]
-pub fn reported(replica: (Moment, u64), leader: (Moment, u64), interval: Duration) -> Duration {
+pub(crate) fn reported(replica: (Moment, u64), leader: (Moment, u64), interval: Duration) -> Duration {
     let millis = |(update, last_write): (Moment, u64)| {
         i128::from(update.as_nanos() / 1_000_000) - i128::from(last_write)
     };
@@ -99,7 +99,7 @@ pub fn reported(replica: (Moment, u64), leader: (Moment, u64), interval: Duratio
 
 /// Writes that are followed until every replica has them.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct Visibility {
+pub(crate) struct Visibility {
     followed: Vec<Followed>,
 }
 
@@ -113,17 +113,17 @@ struct Followed {
 
 impl Visibility {
     /// Largest number of writes that are followed at the same time.
-    pub const MOST: usize = 16;
+    pub(crate) const MOST: usize = 16;
 
     /// Longest time for which a write is followed.
-    pub const LONGEST: Duration = Duration::from_secs(60);
+    pub(crate) const LONGEST: Duration = Duration::from_secs(60);
 
     /// Least time between two writes that are followed.
-    pub const GAP: Duration = Duration::from_millis(100);
+    pub(crate) const GAP: Duration = Duration::from_millis(100);
 
     /// Records a write that was acknowledged at `now` with this position. True if it will be followed: one now and then
     /// is enough.
-    pub fn written(&mut self, lineage: Lineage, position: &Position, now: Moment) -> bool {
+    pub(crate) fn written(&mut self, lineage: Lineage, position: &Position, now: Moment) -> bool {
         self.followed
             .retain(|write| now.since(write.written_at) < Self::LONGEST);
         let too_soon = |write: &Followed| now.since(write.written_at) < Self::GAP;
@@ -141,7 +141,7 @@ impl Visibility {
 
     /// Records the position of a member. Returns, for each followed write that it covers for the first time, the time
     /// that the write took at most: the member may have had it before the proxy asked.
-    pub fn seen(
+    pub(crate) fn seen(
         &mut self,
         member: Member,
         lineage: Lineage,
@@ -162,7 +162,7 @@ impl Visibility {
 
     /// Number of writes that are followed.
     #[must_use]
-    pub fn followed(&self) -> usize {
+    pub(crate) fn followed(&self) -> usize {
         self.followed.len()
     }
 }

@@ -101,17 +101,6 @@ pub enum TokenError {
     Malformed(Malformed),
 }
 
-impl TokenError {
-    /// Name in counters.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::TooLong => "too_long",
-            Self::Malformed(why) => why.name(),
-        }
-    }
-}
-
 impl Token {
     /// A token without any groups.
     #[must_use]
@@ -449,13 +438,13 @@ pub const DOMAIN: &[u8] = b"bellwether session token\0";
 pub const MAC: usize = 16;
 
 /// Largest size of a token, in bytes before base64.
-pub const MAX_BYTES: usize = 1024;
+pub(crate) const MAX_BYTES: usize = 1024;
 
 /// Longest text of a token; longer ones are not decoded.
-pub const MAX_TEXT: usize = MAX_BYTES.div_ceil(3) * 4;
+pub(crate) const MAX_TEXT: usize = MAX_BYTES.div_ceil(3) * 4;
 
 /// Largest number of groups in one token: this many fit without positions.
-pub const MAX_GROUPS: usize = 16;
+pub(crate) const MAX_GROUPS: usize = 16;
 
 const VERSION: u8 = 1;
 const TYPE: u8 = 0x0f;

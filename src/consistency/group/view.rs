@@ -35,7 +35,7 @@ pub enum GroupPhase {
 
 impl GroupPhase {
     /// Every phase.
-    pub const ALL: [Self; 6] = [
+    pub(crate) const ALL: [Self; 6] = [
         Self::Steady,
         Self::NoLeader,
         Self::LeaderUnreachable,

@@ -115,7 +115,7 @@ pub enum StepState {
 
 impl StepState {
     /// Every state.
-    pub const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Pending,
         Self::InDoubt,
         Self::Done,

@@ -169,7 +169,7 @@ impl Load {
 
     /// Records that a page which is known to be slow has waited since `asked`. That explains the present silence, unless the
     /// endpoint has responded to others meanwhile: a server with one worker could not.
-    pub fn seems_busy(&self, asked: Moment) {
+    pub(crate) fn seems_busy(&self, asked: Moment) {
         // Ordering: Relaxed; a pick is a guess anyway.
         let since = self.quiet_since.load(Ordering::Relaxed);
         if since <= asked.plus(FIRST_LOOK).as_nanos() {

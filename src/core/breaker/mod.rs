@@ -49,7 +49,7 @@ pub use permit::Permit;
 use permit::PermitKind;
 use row::FailureRow;
 pub use saved::SavedBreaker;
-pub use settings::{BreakerSettings, OUTAGE_FAILURES};
+pub use settings::BreakerSettings;
 pub use state::{BreakerCause, BreakerState, CHANGES, Transition};
 use state::{GENERATION_STEP, STATE_BITS};
 
@@ -203,7 +203,7 @@ impl Breaker {
 
     /// True if the window has the length that the settings ask for.
     #[must_use]
-    pub fn fits(&self, settings: &BreakerSettings) -> bool {
+    pub(crate) fn fits(&self, settings: &BreakerSettings) -> bool {
         self.window.is_over(settings.window)
     }
 

@@ -134,7 +134,7 @@ impl Breaker {
     /// A breaker in the state of `before`, with the window that the settings ask for. The calls in the old window are
     /// forgotten, because they cannot be converted to another length.
     #[must_use]
-    pub fn after(before: Option<&Self>, settings: &BreakerSettings, now: Moment) -> Self {
+    pub(crate) fn after(before: Option<&Self>, settings: &BreakerSettings, now: Moment) -> Self {
         let Some(before) = before else {
             return Self::new(settings.window);
         };

@@ -41,7 +41,7 @@ pub struct BreakerSettings {
 }
 
 /// Least number of failures in an outage: fewer are no reason to refuse calls.
-pub const OUTAGE_FAILURES: u32 = 10;
+pub(crate) const OUTAGE_FAILURES: u32 = 10;
 
 impl Default for BreakerSettings {
     /// The defaults of a route.

@@ -104,7 +104,7 @@ impl EjectionSettings {
     /// Room for the jitter is left below the maximum, so endpoints that are out for the longest time are not probed in
     /// phase either.
     #[must_use]
-    pub fn delay(&self, nth: u32, rng: &mut Prng) -> Duration {
+    pub(crate) fn delay(&self, nth: u32, rng: &mut Prng) -> Duration {
         let jitter = self.jitter.clamp(0.0, 1.0);
         let max = self.max.max(self.base);
         if self.is_exact() {
@@ -252,7 +252,7 @@ pub struct SavedEjection {
 impl Ejection {
     /// An endpoint in service that was never ejected.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             word: AtomicU64::new(IN),
             probe: AtomicU64::new(0),
@@ -354,7 +354,7 @@ impl Ejection {
     }
 
     /// Records that the endpoint was ejected because requests wait there in vain, the first of which began at `since`.
-    pub fn fell_silent(&self, since: Moment) {
+    pub(crate) fn fell_silent(&self, since: Moment) {
         self.lock().silent_since = since;
         // Ordering: Relaxed; a lone value.
         self.silences.store(SILENT, Ordering::Relaxed);
@@ -364,7 +364,7 @@ impl Ejection {
     /// before the silence may be its cause, or a long poll, and would do the same elsewhere: it stays, unless the same
     /// request `is_quick` otherwise.
     #[must_use]
-    pub fn lets_go(&self, began: Moment, is_quick: bool, now: Moment) -> bool {
+    pub(crate) fn lets_go(&self, began: Moment, is_quick: bool, now: Moment) -> bool {
         self.is_silent(now) && (is_quick || began > self.lock().silent_since)
     }
 
@@ -375,7 +375,7 @@ impl Ejection {
     /// the request's `limit`, and well before the client of an earlier test left. So that a slow endpoint can pass, every
     /// fourth test leaves the retry only the time that it needs, and none ends before a usual response would have come.
     #[must_use]
-    pub fn patience_of_test(
+    pub(crate) fn patience_of_test(
         &self,
         usual: Option<Duration>,
         last_good: Duration,
@@ -403,7 +403,7 @@ impl Ejection {
     }
 
     /// Records that the client of a test has left after `waited`. True if the endpoint, where others take `usual`, has failed it.
-    pub fn lost_test(&self, waited: Duration, usual: Option<Duration>, now: Moment) -> bool {
+    pub(crate) fn lost_test(&self, waited: Duration, usual: Option<Duration>, now: Moment) -> bool {
         let has_failed = waited >= usual.unwrap_or_default().saturating_mul(2).max(FIRST_LOOK / 2);
         if has_failed {
             self.lock().lost_test = Some((waited, now));
@@ -426,7 +426,7 @@ impl Ejection {
 
     /// True if the endpoint is out and known to hang.
     #[must_use]
-    pub fn is_silent(&self, now: Moment) -> bool {
+    pub(crate) fn is_silent(&self, now: Moment) -> bool {
         self.silences.load(Ordering::Relaxed) >= SILENT && self.standing(now) != EjectionStatus::In
     }
 
@@ -606,7 +606,7 @@ impl Ejection {
     }
 
     /// Ends an ejection in [`Mode::Observe`] after its time, because no request is a probe there. True if it ended one.
-    pub fn expire(&self, now: Moment) -> bool {
+    pub(crate) fn expire(&self, now: Moment) -> bool {
         let mut history = self.lock();
         let word = self.word.load(Ordering::Relaxed);
         let over = is_shadow(word) && end_of(word) <= now;
@@ -617,7 +617,7 @@ impl Ejection {
     }
 
     /// Ends an ejection whose probe has been due for seconds without a request for it. True if it ended one.
-    pub fn expire_unasked(&self, now: Moment) -> bool {
+    pub(crate) fn expire_unasked(&self, now: Moment) -> bool {
         self.expire_after(LONGEST_TRIAL_PAUSE, now).is_some()
     }
 
@@ -751,10 +751,10 @@ impl Ejection {
 pub const SHADOW_PROBES: u32 = 14;
 
 /// Least time between the starts of two rehearsals.
-pub const SHADOW_PROBE_AFTER: Duration = Duration::from_millis(100);
+pub(crate) const SHADOW_PROBE_AFTER: Duration = Duration::from_millis(100);
 
 /// Time between two tries to connect to an endpoint that refused connections.
-pub const TEST_CONNECT_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const TEST_CONNECT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Time after a return in which another ejection is a relapse.
 const RELAPSE: Duration = Duration::from_secs(10);

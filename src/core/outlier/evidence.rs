@@ -26,7 +26,7 @@ pub enum Trouble {
 impl Trouble {
     /// Trouble of an overdue response.
     #[must_use]
-    pub const fn overdue(page: Page, is_quicker: bool) -> Self {
+    pub(crate) const fn overdue(page: Page, is_quicker: bool) -> Self {
         if is_quicker {
             Self::Silence
         } else {
@@ -185,7 +185,7 @@ impl OutlierEvidence {
 
     /// Cause of the ejection, which decides what brings the endpoint back.
     #[must_use]
-    pub const fn cause(&self) -> ejection::EjectionCause {
+    pub(crate) const fn cause(&self) -> ejection::EjectionCause {
         match self {
             Self::Connections { .. }
             | Self::RefusedBehind { .. }

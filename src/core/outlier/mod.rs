@@ -145,11 +145,11 @@ pub enum Standard {
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct Relative {
     /// Least number of endpoints with enough requests for a comparison.
-    pub min_hosts: usize,
+    pub(crate) min_hosts: usize,
     /// Number of attempts in the window that is enough.
-    pub min_requests: u32,
+    pub(crate) min_requests: u32,
     /// Least difference between the shares; keeps 99.0 % among 99.99 % in service.
-    pub min_gap: f64,
+    pub(crate) min_gap: f64,
 }
 
 impl Default for Relative {

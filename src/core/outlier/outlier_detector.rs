@@ -270,7 +270,7 @@ impl OutlierDetector {
 
     /// True if endpoints failed together at the last sweep.
     #[must_use]
-    pub fn is_correlated(&self) -> bool {
+    pub(crate) fn is_correlated(&self) -> bool {
         *self.lock()
     }
 

@@ -268,7 +268,7 @@ impl EndpointStats {
 
     /// Counts the success or failure of a first attempt that `began` then. True if the detector has to look.
     #[must_use]
-    pub fn record(
+    pub(crate) fn record(
         &self,
         settings: &OutlierSettings,
         outcome: AttemptOutcome,
@@ -358,7 +358,7 @@ impl EndpointStats {
 
     /// Counts of the window.
     #[must_use]
-    pub fn counts(&self, now: Moment) -> WindowCounts {
+    pub(crate) fn counts(&self, now: Moment) -> WindowCounts {
         self.window.counts(now)
     }
 

@@ -358,15 +358,6 @@ impl Protection {
         self.with_episode(now, |episode| episode.release(slot));
     }
 
-    /// The earliest time at which a request that has waited for a slot since `since` is refused. The time may have moved when it
-    /// comes, so the caller has to ask again. None if the protection has ended.
-    #[must_use]
-    pub fn sheds_at(&self, since: Moment, now: Moment) -> Option<Moment> {
-        self.with_episode(now, |episode| {
-            (episode.sheds_at(since)).unwrap_or_else(|| now.plus(episode.patience().mean / 2))
-        })
-    }
-
     /// Counts a request that has ended without getting a slot.
     pub fn count_shed(&self, now: Moment) {
         self.with_episode(now, |episode| episode.count_shed(now));

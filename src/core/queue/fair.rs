@@ -25,7 +25,7 @@ pub struct Flow {
 impl Flow {
     /// The flow of a request. `caller` is any number that identifies its sender.
     #[must_use]
-    pub const fn new(page: Page, caller: u128) -> Self {
+    pub(crate) const fn new(page: Page, caller: u128) -> Self {
         let caller = scramble(caller as u64 ^ scramble((caller >> 64) as u64));
         Self {
             operation: (page.0 as usize % OPERATIONS) as u16,
@@ -38,11 +38,11 @@ impl Flow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Held {
     /// Slots of the operation, for all callers.
-    pub operation: u32,
+    pub(crate) operation: u32,
     /// Slots of the caller, for all operations.
-    pub caller: u32,
+    pub(crate) caller: u32,
     /// All slots in use.
-    pub all: u32,
+    pub(crate) all: u32,
 }
 
 /// Who holds the slots of one limit.

@@ -34,7 +34,7 @@ pub struct LineLength {
 impl LineLength {
     /// An empty line.
     #[must_use]
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             count: AtomicU32::new(0),
         }
@@ -100,7 +100,7 @@ impl Spot {
 impl<T> Line<T> {
     /// An empty line.
     #[must_use]
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             classes: [Queue::new(), Queue::new(), Queue::new(), Queue::new()],
         }
@@ -156,7 +156,7 @@ impl<T> Line<T> {
     }
 
     /// The request to be served next. Requests found on the way whose time is over go to `late`.
-    pub fn next(&mut self, now: Moment, mut late: impl FnMut(T)) -> Option<(Spot, &T)> {
+    pub(crate) fn next(&mut self, now: Moment, mut late: impl FnMut(T)) -> Option<(Spot, &T)> {
         let classes = Priority::ALL.into_iter().zip(&mut self.classes).rev();
         for (class, queue) in classes {
             if let Some((ticket, handle)) = queue.front(now, &mut late) {

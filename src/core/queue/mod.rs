@@ -46,7 +46,7 @@ struct WaitingRequest<T> {
 
 /// Identifies one waiting request of one queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub struct Ticket {
+pub(crate) struct Ticket {
     number: u64,
     until: Moment,
 }
@@ -54,7 +54,7 @@ pub struct Ticket {
 impl Ticket {
     /// Time at which the request stops waiting.
     #[must_use]
-    pub const fn until(self) -> Moment {
+    pub(crate) const fn until(self) -> Moment {
         self.until
     }
 }
@@ -62,7 +62,7 @@ impl Ticket {
 impl<T> Queue<T> {
     /// An empty queue.
     #[must_use]
-    pub const fn new() -> Self {
+    pub(crate) const fn new() -> Self {
         Self {
             waiting: VecDeque::new(),
             next: 0,
@@ -73,19 +73,19 @@ impl<T> Queue<T> {
 
     /// Number of waiting requests, with those whose time is over.
     #[must_use]
-    pub fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.waiting.len()
     }
 
     /// True if no request waits.
     #[must_use]
-    pub fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
     }
 
     /// True if the queue has not been empty for [`STANDING`]: then it serves the youngest request first.
     #[must_use]
-    pub fn is_standing(&self, now: Moment) -> bool {
+    pub(crate) fn is_standing(&self, now: Moment) -> bool {
         !self.is_fifo && !self.is_empty() && now.since(self.began) >= STANDING
     }
 
@@ -94,7 +94,13 @@ impl<T> Queue<T> {
     /// # Errors
     /// Returns the handle if `capacity` requests wait already. Those whose time is over count until they are removed, so
     /// call [`Queue::expire`] before refusing a request.
-    pub fn push(&mut self, handle: T, until: Moment, capacity: usize, now: Moment) -> Result<Ticket, T> {
+    pub(crate) fn push(
+        &mut self,
+        handle: T,
+        until: Moment,
+        capacity: usize,
+        now: Moment,
+    ) -> Result<Ticket, T> {
         if self.waiting.len() >= capacity {
             return Err(handle);
         }
@@ -118,7 +124,7 @@ impl<T> Queue<T> {
 
     /// Removes the request to be served now; returns it with the time it waited. Requests found on the way whose time is
     /// over go to `late`.
-    pub fn pop(&mut self, now: Moment, late: impl FnMut(T)) -> Option<(T, Duration)> {
+    pub(crate) fn pop(&mut self, now: Moment, late: impl FnMut(T)) -> Option<(T, Duration)> {
         let standing = self.is_standing(now);
         self.drop_late(standing, now, late);
         let waiting = if standing {
@@ -130,7 +136,7 @@ impl<T> Queue<T> {
     }
 
     /// The request that [`Queue::pop`] would return, without removing it.
-    pub fn front(&mut self, now: Moment, late: impl FnMut(T)) -> Option<(Ticket, &T)> {
+    pub(crate) fn front(&mut self, now: Moment, late: impl FnMut(T)) -> Option<(Ticket, &T)> {
         let standing = self.is_standing(now);
         self.drop_late(standing, now, late);
         let waiting = if standing {
@@ -201,7 +207,7 @@ impl<T> Queue<T> {
     }
 
     /// Removes all requests whose time is over, oldest first.
-    pub fn expire(&mut self, now: Moment, mut late: impl FnMut(T)) {
+    pub(crate) fn expire(&mut self, now: Moment, mut late: impl FnMut(T)) {
         // Waiting times differ, so all are checked; the order of the remaining ones does not change.
         for _ in 0..self.waiting.len() {
             let Some(waiting) = self.waiting.pop_front() else {
@@ -216,12 +222,12 @@ impl<T> Queue<T> {
     }
 
     /// Removes the request that came last.
-    pub fn pop_last(&mut self) -> Option<T> {
+    pub(crate) fn pop_last(&mut self) -> Option<T> {
         self.waiting.pop_back().map(|waiting| waiting.handle)
     }
 
     /// Removes a request that no longer wants to wait; `None` if it was served or late before.
-    pub fn remove(&mut self, ticket: Ticket) -> Option<T> {
+    pub(crate) fn remove(&mut self, ticket: Ticket) -> Option<T> {
         let index = self
             .waiting
             .binary_search_by_key(&ticket.number, |waiting| waiting.ticket)
@@ -237,13 +243,10 @@ impl<T> Default for Queue<T> {
 }
 
 /// Time without an empty moment after which a queue stands, that is, no longer buffers a burst.
-pub const STANDING: Duration = Duration::from_millis(100);
+pub(crate) const STANDING: Duration = Duration::from_millis(100);
 
 /// Number of waiting requests whose ranks are compared, so that a very long queue costs no more than an ordinary one.
 const MOST_RANKED: usize = 1024;
-
-/// CoDel's target delay. A [`Queue`] does not shorten waits to it.
-pub const TARGET: Duration = Duration::from_millis(5);
 
 #[cfg(test)]
 #[cfg(not(loom))]

@@ -25,7 +25,7 @@ impl SourceTrouble {
 
     /// The problem for `status`. It affects users as much as the lack of a leader does, if that is among `others`.
     #[must_use]
-    pub fn finding(&self, cluster: &str, others: &[Finding]) -> Finding {
+    pub(crate) fn finding(&self, cluster: &str, others: &[Finding]) -> Finding {
         let Self { source, what, remedy } = self;
         let no_leader = format!("leader/{cluster}");
         let no_leader = others.iter().find(|other| other.id == no_leader);

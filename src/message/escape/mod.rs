@@ -20,7 +20,7 @@ use super::path::{escape, is_plain_byte, push_escape};
 
 /// Kind of text that a template makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Syntax {
+pub(crate) enum Syntax {
     /// Text without structure, or a value that its writer escapes as a whole, as the access log does.
     Plain,
     /// A URL, or a path with query and fragment.
@@ -43,7 +43,7 @@ pub enum Syntax {
 
 impl Syntax {
     /// Syntax of the value of a header.
-    pub fn of_header(name: &HeaderName) -> Self {
+    pub(crate) fn of_header(name: &HeaderName) -> Self {
         match *name {
             header::LOCATION | header::CONTENT_LOCATION | header::REFERER => Self::Url,
             header::COOKIE | header::SET_COOKIE => Self::Cookie,
@@ -52,7 +52,7 @@ impl Syntax {
     }
 
     /// Syntax of a body with this `Content-Type`.
-    pub fn of_content(content_type: &str) -> Self {
+    pub(crate) fn of_content(content_type: &str) -> Self {
         let media_type = content_type.split(';').next().unwrap_or_default();
         let media_type = media_type.trim().to_ascii_lowercase();
         match media_type.rsplit(['/', '+', '-']).next() {

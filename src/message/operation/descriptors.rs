@@ -13,7 +13,7 @@ use crate::protobuf::{Fields, NotProtobuf, ProtobufField, ProtobufPart, Protobuf
 /// Greatest length of a file in bytes; a longer one is refused.
 pub const MAX_FILE: usize = 16 << 20;
 /// Greatest number of methods; a file with more is refused.
-pub const MAX_METHODS: usize = 100_000;
+pub(crate) const MAX_METHODS: usize = 100_000;
 
 /// `google.protobuf.MethodOptions.IdempotencyLevel`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -34,7 +34,7 @@ pub use redis::may_return_bare_value;
 pub const PEEK: usize = 64 << 10;
 
 /// Field by which a client declares a `write`; `read` is accepted only where the route allows it.
-pub const CLIENT_SAYS: HeaderName = HeaderName::from_static("x-bellwether-op");
+pub(crate) const CLIENT_SAYS: HeaderName = HeaderName::from_static("x-bellwether-op");
 
 /// Fields by which some frameworks override the method of the request line.
 const OTHER_METHOD: [&str; 3] = ["x-http-method-override", "x-http-method", "x-method-override"];
@@ -102,7 +102,7 @@ pub struct ClassifiedOperation {
 
 impl ClassifiedOperation {
     /// True if a write may be repeated when it has an idempotency key, whatever its method.
-    pub const fn may_be_replayed_with_key(self) -> bool {
+    pub(crate) const fn may_be_replayed_with_key(self) -> bool {
         matches!(self.why, ClassifiedBy::GrpcIdempotent)
     }
 }

@@ -212,7 +212,7 @@ impl Rewrite {
 
     /// Host for the service, or `None` for the client's. Also `None` if all fields of the template are empty, because no service
     /// accepts an empty host.
-    pub fn host(&self, values: &TemplateValues<'_>) -> Option<String> {
+    pub(crate) fn host(&self, values: &TemplateValues<'_>) -> Option<String> {
         self.host_with(values, RequestValues::none())
     }
 

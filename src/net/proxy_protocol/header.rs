@@ -54,7 +54,7 @@ pub enum ParseError {
 ///
 /// # Errors
 /// No continuation of `bytes` can be a header.
-pub fn parse(bytes: &[u8]) -> Result<Option<(Header, usize)>, ParseError> {
+pub(crate) fn parse(bytes: &[u8]) -> Result<Option<(Header, usize)>, ParseError> {
     if begins_like(bytes, V2_SIGNATURE) {
         parse_v2(bytes)
     } else if begins_like(bytes, V1_SIGNATURE) {
@@ -73,7 +73,7 @@ pub fn encode(version: ProxyVersion, header: &Header, out: &mut Vec<u8>) {
 }
 
 /// Greatest length of a header in bytes.
-pub const MAX_HEADER: usize = V2_FIXED + V2_MAX_PAYLOAD;
+pub(crate) const MAX_HEADER: usize = V2_FIXED + V2_MAX_PAYLOAD;
 
 const V1_SIGNATURE: &[u8] = b"PROXY ";
 /// Section 2.1: the longest line, including CRLF.

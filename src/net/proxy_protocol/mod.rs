@@ -13,7 +13,8 @@ use tokio::io::AsyncReadExt;
 
 use super::io::Io;
 
-pub use header::{Header, MAX_HEADER, ParseError, Proxied, ProxyVersion, encode, parse};
+pub(crate) use header::parse;
+pub use header::{Header, ParseError, Proxied, ProxyVersion, encode};
 
 /// Rule for connections without a header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

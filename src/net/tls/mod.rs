@@ -83,7 +83,7 @@ pub enum Alpn {
 
 impl Alpn {
     /// Identifier on the wire.
-    pub const fn as_str(self) -> &'static str {
+    pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Http3 => "h3",
             Self::Http2 => "h2",

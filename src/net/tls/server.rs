@@ -168,7 +168,7 @@ impl ServerTls {
     ///
     /// # Errors
     /// As [`Self::load`].
-    pub fn load_next(&self, settings: &ServerSettings) -> Result<Self, Vec<TlsProblem>> {
+    pub(crate) fn load_next(&self, settings: &ServerSettings) -> Result<Self, Vec<TlsProblem>> {
         Self::load_with(settings, &self.clients, Some(self))
     }
 

@@ -252,11 +252,6 @@ impl<C> Pool<C> {
         }
     }
 
-    /// The grant of a session that waits, once it has one.
-    pub fn fetch(&mut self, session: u64) -> Option<Grant<C>> {
-        self.take_granted(session).map(|(wish, free)| grant(wish, free))
-    }
-
     /// The same by its present wish, because a new catalog changes the kinds during a wait.
     pub fn fetch_for(&mut self, wish: Wish) -> Option<Grant<C>> {
         self.take_granted(wish.session).map(|(_, free)| grant(wish, free))
@@ -286,7 +281,13 @@ impl<C> Pool<C> {
 
     /// Ends a grant with its connection. Returns one that is too many.
     #[must_use]
-    pub fn give(&mut self, session: u64, connection: C, kind: Option<u64>, now: Duration) -> Option<C> {
+    pub(crate) fn give(
+        &mut self,
+        session: u64,
+        connection: C,
+        kind: Option<u64>,
+        now: Duration,
+    ) -> Option<C> {
         self.give_with(session, connection, (kind, Affinity::default()), now)
     }
 
@@ -375,7 +376,12 @@ impl<C> Pool<C> {
 
     /// Takes out the connections that are of no use, or have been free for a second. One for each of its `sessions` stays.
     #[must_use]
-    pub fn sweep(&mut self, now: Duration, sessions: usize, is_usable: impl FnMut(&mut C) -> bool) -> Vec<C> {
+    pub(crate) fn sweep(
+        &mut self,
+        now: Duration,
+        sessions: usize,
+        is_usable: impl FnMut(&mut C) -> bool,
+    ) -> Vec<C> {
         self.expire(now, (sessions, LINGER), is_usable)
     }
 

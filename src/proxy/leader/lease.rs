@@ -29,11 +29,11 @@ pub struct LeaderLeases {
 
 /// A leader, and the time until which its claim to lead holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct LeaderClaim {
+pub(crate) struct LeaderClaim {
     /// [ID](GroupSnapshot::id) of the member: its place among the members may change while it leads.
-    pub endpoint: u64,
+    pub(crate) endpoint: u64,
     /// End of the claim, unless it is renewed.
-    pub until: Moment,
+    pub(crate) until: Moment,
 }
 
 #[derive(Debug)]
@@ -57,7 +57,7 @@ struct Term {
 
 /// A connection's share in a lease.
 #[derive(Debug)]
-pub struct LeaseGuard {
+pub(crate) struct LeaseGuard {
     term: Rc<Term>,
     ended: DrainMember,
     /// [`Term::wakes`] when this task began to wait.
@@ -77,7 +77,7 @@ pub(crate) enum LeaseState {
 
 impl LeaderClaim {
     /// The claim of a leader; none if its endpoint has left the cluster.
-    pub fn of(leader: &Leader, snapshot: &GroupSnapshot) -> Option<Self> {
+    pub(crate) fn of(leader: &Leader, snapshot: &GroupSnapshot) -> Option<Self> {
         Some(Self {
             endpoint: snapshot.id(leader.member)?,
             until: leader.usable_until,
@@ -99,7 +99,7 @@ impl LeaderClaim {
 
 impl LeaderLeases {
     /// Ends the leases of a cluster from now on as soon as another member leads. Further calls have no effect.
-    pub fn follow(self: &Rc<Self>, cluster: &Arc<str>, group: &Arc<Group>) {
+    pub(crate) fn follow(self: &Rc<Self>, cluster: &Arc<str>, group: &Arc<Group>) {
         // A cluster that was removed and added again has a new group.
         let mut followed = self.followed.borrow_mut();
         if followed
@@ -147,7 +147,7 @@ impl LeaderLeases {
     }
 
     /// Sets the leader of a cluster; none while there is no leader. The same leader with a later end renews the lease.
-    pub fn set_leader(&self, cluster: &Arc<str>, claim: Option<LeaderClaim>) {
+    pub(crate) fn set_leader(&self, cluster: &Arc<str>, claim: Option<LeaderClaim>) {
         match claim {
             Some(claim) => {
                 self.begin(cluster, claim);
@@ -162,7 +162,7 @@ impl LeaderLeases {
 
     /// Takes a share in the lease of this leader, and ends that of another one. To be called with a claim that has just been
     /// read, before anything is sent.
-    pub fn join(&self, cluster: &Arc<str>, claim: LeaderClaim) -> LeaseGuard {
+    pub(crate) fn join(&self, cluster: &Arc<str>, claim: LeaderClaim) -> LeaseGuard {
         let (term, ended) = self.begin(cluster, claim);
         LeaseGuard {
             term,
@@ -199,7 +199,7 @@ impl LeaderLeases {
 
 impl LeaseGuard {
     /// True if the lease has ended at `now`; otherwise the task is woken when the lease is revoked.
-    pub fn poll_ended(&self, now: Moment, cx: &Context<'_>) -> bool {
+    pub(crate) fn poll_ended(&self, now: Moment, cx: &Context<'_>) -> bool {
         self.ended.poll_draining(cx) || now >= self.term.until.get()
     }
 

@@ -34,15 +34,15 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// A connection that was just accepted.
 #[derive(Debug)]
-pub struct Accepted {
+pub(crate) struct Accepted {
     /// The stream.
-    pub io: Io,
+    pub(crate) io: Io,
     /// Addresses and certificate of the client.
-    pub peer: PeerInfo,
+    pub(crate) peer: PeerInfo,
 }
 
 /// Serves a connection until it ends. `accepted` is boxed, because a future keeps room for its arguments as long as it lives.
-pub async fn serve(
+pub(crate) async fn serve(
     worker: Rc<Worker>,
     source: World,
     listener: Arc<Listener>,

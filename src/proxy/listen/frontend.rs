@@ -28,7 +28,7 @@ use bellwether_wire::{Inbound, LocalFuture, Refusal, Reply, Service};
 
 /// Service of one downstream connection.
 #[derive(Debug)]
-pub struct Frontend {
+pub(crate) struct Frontend {
     worker: Rc<Worker>,
     peer: Rc<PeerInfo>,
     counts: Arc<ListenerCounts>,
@@ -45,7 +45,7 @@ pub struct Frontend {
 impl Frontend {
     /// Creates the service of a connection that was accepted by `listener` of `world`, and its permission, which has to be
     /// polled for as long as it is served.
-    pub fn new(
+    pub(crate) fn new(
         worker: Rc<Worker>,
         world: World,
         listener: Arc<Listener>,

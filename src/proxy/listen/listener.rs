@@ -50,7 +50,7 @@ impl ConnectionCounts {
     }
 
     /// Number of connections of a worker.
-    pub fn of(&self, worker: usize) -> u32 {
+    pub(crate) fn of(&self, worker: usize) -> u32 {
         self.workers[worker].load(Ordering::Relaxed)
     }
 

@@ -44,7 +44,7 @@ pub struct ListenerCounts {
 
 /// Place of a connection under its listener's limits; dropping it gives the place back.
 #[derive(Debug)]
-pub struct ConnectionPlace {
+pub(crate) struct ConnectionPlace {
     shared: Arc<ListenerCounts>,
     client: Option<IpAddr>,
 }
@@ -66,7 +66,7 @@ impl ListenerCounts {
     }
 
     /// Number of connections of this client, as far as they are counted.
-    pub fn of_client(&self, client: IpAddr) -> u32 {
+    pub(crate) fn of_client(&self, client: IpAddr) -> u32 {
         self.clients.lock().get(&network_of(client)).copied().unwrap_or(0)
     }
 
@@ -82,7 +82,7 @@ impl ListenerCounts {
     }
 
     /// Counts a new connection; `None` if `limit` are open.
-    pub fn enter(self: &Arc<Self>, limit: Option<u32>) -> Option<ConnectionPlace> {
+    pub(crate) fn enter(self: &Arc<Self>, limit: Option<u32>) -> Option<ConnectionPlace> {
         // Ordering: the count itself is exact; nothing else is published through it.
         let before = self.connections.fetch_add(1, Ordering::Relaxed);
         if limit.is_some_and(|limit| before >= limit) {
@@ -99,12 +99,12 @@ impl ListenerCounts {
 
 impl ConnectionPlace {
     /// Connection counts of the listener.
-    pub fn crowd(&self) -> Arc<ListenerCounts> {
+    pub(crate) fn crowd(&self) -> Arc<ListenerCounts> {
         Arc::clone(&self.shared)
     }
 
     /// Counts the connection for its client; false if the client already has as many as `limit` allows.
-    pub fn for_client(
+    pub(crate) fn for_client(
         &mut self,
         client: IpAddr,
         limit: ClientLimit,

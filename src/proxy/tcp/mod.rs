@@ -67,7 +67,7 @@ const OF_CLIENT: &[HashKey] = &[HashKey::ClientIp];
 
 /// What a listener with `sni` knows of a connection.
 #[derive(Debug)]
-pub struct NamedConnection {
+pub(crate) struct NamedConnection {
     /// Name that the client asks for.
     pub(crate) name: Option<Box<str>>,
     /// Label of the entry that has taken it; none if the listener serves it.
@@ -83,7 +83,7 @@ pub(crate) enum Known {
 }
 
 /// Serves a connection to its end. Returns the refusal, if that end is due to a route.
-pub async fn serve(
+pub(crate) async fn serve(
     worker: Rc<Worker>,
     world: World,
     listener: Arc<Listener>,

@@ -76,18 +76,18 @@ where
 
 /// Result of reading a list.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EndpointList {
+pub(crate) struct EndpointList {
     /// Valid entries, sorted and unique.
-    pub members: Vec<DiscoveredEndpoint>,
+    pub(crate) members: Vec<DiscoveredEndpoint>,
     /// Invalid entries, with line and cause; `None` if there are none.
-    pub left_out: Option<Arc<str>>,
+    pub(crate) left_out: Option<Arc<str>>,
 }
 
 /// Reads a list of endpoints in YAML or JSON, in any common text encoding.
 ///
 /// # Errors
 /// The reason why there is no list, or no valid entry in it.
-pub fn read(bytes: &[u8]) -> Result<EndpointList, String> {
+pub(crate) fn read(bytes: &[u8]) -> Result<EndpointList, String> {
     let text = saved::decode(bytes).map_err(|error| {
         let at = error.valid_up_to();
         format!("not UTF-8 text: byte {at}; save it as UTF-8")

@@ -107,17 +107,6 @@ pub enum QueryResult {
 }
 
 impl QueryResult {
-    /// Label value for the metrics.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Changed => "changed",
-            Self::Unchanged => "unchanged",
-            Self::Held => "held",
-            Self::Empty => "empty",
-            Self::Failed => "failed",
-        }
-    }
-
     /// True if the source gave a good answer, which updates `discovery_last_success_timestamp_seconds`.
     pub const fn is_success(self) -> bool {
         match self {

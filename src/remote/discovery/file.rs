@@ -26,10 +26,10 @@ pub struct FileSettings {
 }
 
 /// Greatest length of a file; a longer one is refused.
-pub const MAX_BYTES: u64 = 4 << 20;
+pub(crate) const MAX_BYTES: u64 = 4 << 20;
 
 /// Runs until the watcher or the receiver of the events is closed.
-pub async fn run(settings: FileSettings, mut changes: ChangeNotices, task: Task) {
+pub(crate) async fn run(settings: FileSettings, mut changes: ChangeNotices, task: Task) {
     let mut in_force: Option<Vec<DiscoveredEndpoint>> = None;
     let about = |why: &str| Some(Arc::from(format!("{}: {why}", settings.path.display())));
     let mut reported: Option<Arc<str>> = None;

@@ -60,7 +60,7 @@ pub struct ConfiguredEndpoint {
 
 impl ConfiguredEndpoint {
     /// Entry with weight 1 and no other properties.
-    pub fn new(place: EndpointLocation) -> Self {
+    pub(crate) fn new(place: EndpointLocation) -> Self {
         Self {
             place,
             weight: 1,
@@ -125,7 +125,7 @@ impl FixedSettings {
 }
 
 /// Runs until the receiver of the events is closed.
-pub async fn run(settings: FixedSettings, resolver: Arc<Resolver>, task: Task) {
+pub(crate) async fn run(settings: FixedSettings, resolver: Arc<Resolver>, task: Task) {
     let mut rng = Prng::new(task.seed);
     let (steps, mut heard) = mpsc::channel(16);
     // Dropped with this task, which ends all followers.

@@ -23,7 +23,7 @@ use super::pacing::ServerPace;
 use crate::Server;
 
 /// Greatest length of a list in bytes.
-pub const MAX_BYTES: usize = 1 << 20;
+pub(crate) const MAX_BYTES: usize = 1 << 20;
 
 /// Settings of an HTTP source.
 #[derive(Clone, Debug, PartialEq)]
@@ -34,9 +34,9 @@ pub struct HttpSourceSettings {
     /// None if the server has a plain list.
     consul: Option<Box<ConsulSettings>>,
     /// Interval, and handling of failures and removals.
-    pub keep: keep::KeepSettings,
+    pub(crate) keep: keep::KeepSettings,
     /// Time limit for one exchange, from connecting to the last byte.
-    pub timeout: Duration,
+    pub(crate) timeout: Duration,
 }
 
 impl HttpSourceSettings {
@@ -71,11 +71,6 @@ impl HttpSourceSettings {
 struct KnownList {
     tag: HeaderValue,
     list: EndpointList,
-}
-
-/// Runs until the receiver of the events is closed.
-pub async fn run(settings: HttpSourceSettings, task: Task) {
-    run_with(settings, &Resolver::default(), task).await;
 }
 
 pub(super) async fn run_with(settings: HttpSourceSettings, resolver: &Resolver, task: Task) {

@@ -55,7 +55,7 @@ pub struct KeepSettings {
 
 impl KeepSettings {
     /// Defaults: 30 s and three answers without members, 10 s for a mass removal.
-    pub const fn new(pace: QueryInterval) -> Self {
+    pub(crate) const fn new(pace: QueryInterval) -> Self {
         Self {
             pace,
             hold: Duration::from_secs(30),
@@ -78,22 +78,22 @@ pub enum SourceAnswer {
 
 /// Consequences of an answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct AnswerEffect {
+pub(crate) struct AnswerEffect {
     /// Result of the query.
-    pub asked: QueryResult,
+    pub(crate) asked: QueryResult,
     /// Description of an error, if there was one.
-    pub detail: Option<Arc<str>>,
+    pub(crate) detail: Option<Arc<str>>,
     /// The new set of members, when it changed.
-    pub members: Option<Vec<DiscoveredEndpoint>>,
+    pub(crate) members: Option<Vec<DiscoveredEndpoint>>,
     /// True if the members in use are older than the source's last answer.
-    pub stale: bool,
+    pub(crate) stale: bool,
     /// Time until the next query.
-    pub next: Duration,
+    pub(crate) next: Duration,
 }
 
 /// State of one source.
 #[derive(Clone, Debug, Default)]
-pub struct MemberKeeper {
+pub(crate) struct MemberKeeper {
     members: Vec<DiscoveredEndpoint>,
     failures: u32,
     /// Number of answers in a row without members, and the time of the first.
@@ -104,12 +104,12 @@ pub struct MemberKeeper {
 
 impl MemberKeeper {
     /// Members in use.
-    pub fn members(&self) -> &[DiscoveredEndpoint] {
+    pub(crate) fn members(&self) -> &[DiscoveredEndpoint] {
         &self.members
     }
 
     /// Processes an answer received at `now`; `draw` is any evenly distributed number.
-    pub fn take(
+    pub(crate) fn take(
         &mut self,
         settings: &KeepSettings,
         answer: SourceAnswer,
@@ -257,9 +257,9 @@ impl MemberKeeper {
 /// Bounds of TTLs.
 pub const TTL_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(300));
 /// First and longest wait after failures; it doubles in between.
-pub const RETRY_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
+pub(crate) const RETRY_BOUNDS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 /// Greatest share of the members, in percent, whose removal is accepted at once.
-pub const MASS_PERCENT: usize = 70;
+pub(crate) const MASS_PERCENT: usize = 70;
 /// TTL of answers without one.
 const WITHOUT_TTL: Duration = Duration::from_secs(30);
 

@@ -33,7 +33,7 @@ use bellwether_telemetry::{
 };
 
 /// Time for an answer.
-pub const WITHIN: Duration = Duration::from_millis(20);
+pub(crate) const WITHIN: Duration = Duration::from_millis(20);
 
 /// Error for a question that was not answered in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -106,7 +106,7 @@ enum Trouble {
 impl AccessFile {
     /// The object of a file of addresses, as a configuration has read it.
     #[must_use]
-    pub fn of_addresses(path: &Path, list: &AddressList) -> Self {
+    pub(crate) fn of_addresses(path: &Path, list: &AddressList) -> Self {
         let live = Arc::new(LiveAddresses::new(list.name(), list.in_force().clone()));
         let entries = Entries::Addresses(Arc::clone(&live), Box::new(list.clone()));
         Self::new(
@@ -120,7 +120,7 @@ impl AccessFile {
 
     /// The object of a file of users. `secret` is the key under which verified passwords are remembered.
     #[must_use]
-    pub fn of_users(path: &Path, name: &str, text: &AccessText, secret: &[u8]) -> Self {
+    pub(crate) fn of_users(path: &Path, name: &str, text: &AccessText, secret: &[u8]) -> Self {
         let live = Arc::new(UserFile::parse_usable("", secret).0);
         let entries = Entries::Users(UserList::new(Arc::clone(&live), name, text));
         Self::new(path, name, LiveEntries::Users(live), entries, text)
@@ -128,7 +128,7 @@ impl AccessFile {
 
     /// The object of a file of token keys.
     #[must_use]
-    pub fn of_keys(path: &Path, name: &str, text: &AccessText) -> Self {
+    pub(crate) fn of_keys(path: &Path, name: &str, text: &AccessText) -> Self {
         let list = KeyList::new(name, text);
         let live = LiveEntries::Keys(Arc::clone(list.live()));
         Self::new(path, name, live, Entries::Keys(list), text)

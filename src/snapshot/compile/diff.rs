@@ -22,7 +22,7 @@ pub struct Outline {
 
 impl Outline {
     /// The outline of a configuration.
-    pub fn of(document: &Document) -> Self {
+    pub(crate) fn of(document: &Document) -> Self {
         let config = &document.config;
         let routes = config.routes.iter().zip(&document.effective.policies).enumerate();
         Self {
@@ -84,15 +84,15 @@ fn hash(settings: &impl Hash) -> u64 {
 
 /// Changes to the objects of one kind, by name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ChangedNames {
+pub(crate) struct ChangedNames {
     /// Names that are new.
-    pub added: Vec<Arc<str>>,
+    pub(crate) added: Vec<Arc<str>>,
     /// Names that no longer exist.
-    pub removed: Vec<Arc<str>>,
+    pub(crate) removed: Vec<Arc<str>>,
     /// Names with different settings than before.
-    pub changed: Vec<Arc<str>>,
+    pub(crate) changed: Vec<Arc<str>>,
     /// Number of names with the same settings as before.
-    pub kept: usize,
+    pub(crate) kept: usize,
 }
 
 impl ChangedNames {
@@ -118,7 +118,7 @@ impl ChangedNames {
     }
 
     /// True if nothing has changed.
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.added.is_empty() && self.removed.is_empty() && self.changed.is_empty()
     }
 
@@ -143,18 +143,18 @@ impl ChangedNames {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SnapshotDiff {
     /// Changes to listeners.
-    pub listeners: ChangedNames,
+    pub(crate) listeners: ChangedNames,
     /// Changes to routes.
-    pub routes: ChangedNames,
+    pub(crate) routes: ChangedNames,
     /// Changes to clusters.
-    pub clusters: ChangedNames,
+    pub(crate) clusters: ChangedNames,
     /// True if existing routes are matched in another order.
-    pub reordered: bool,
+    pub(crate) reordered: bool,
 }
 
 impl SnapshotDiff {
     /// True if listeners, routes and clusters are the same as before.
-    pub const fn is_empty(&self) -> bool {
+    pub(crate) const fn is_empty(&self) -> bool {
         self.listeners.is_empty() && self.routes.is_empty() && self.clusters.is_empty() && !self.reordered
     }
 }

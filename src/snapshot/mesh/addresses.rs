@@ -101,11 +101,6 @@ impl PodAddresses {
         state.answer.as_ref().map(|(answer, _)| answer.clone())
     }
 
-    /// Name of the pod that last had this address. Asks in the background if there has been no answer.
-    pub fn name(&self, api: &KubernetesApi, address: IpAddr) -> Option<Arc<str>> {
-        self.name_by(address, search(api.clone(), address))
-    }
-
     pub(super) fn last_name(&self, address: IpAddr) -> Option<Arc<str>> {
         self.entry(address).borrow().answer.as_ref()?.0.name.clone()
     }

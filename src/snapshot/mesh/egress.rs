@@ -26,7 +26,7 @@ pub type Clearance = Result<SocketAddr, Arc<str>>;
 
 impl Egress {
     /// `all` must include `enforced`.
-    pub fn new(enforced: Policies, all: Policies) -> Self {
+    pub(crate) fn new(enforced: Policies, all: Policies) -> Self {
         Self {
             enforced,
             all,

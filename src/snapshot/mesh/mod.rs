@@ -138,12 +138,6 @@ impl Mesh {
         (self.networks.iter()).any(|entry| entry.contains(address))
     }
 
-    /// Finds out what an outbound connection is for, and whether its Service says that it speaks HTTP.
-    pub async fn resolve(&self, destination: SocketAddr) -> (MeshConnection, Option<bool>) {
-        let (role, is_http, _) = self.resolve_call(destination).await;
-        (role, is_http)
-    }
-
     /// The same, and what is at the address if that is not one of a Service.
     pub async fn resolve_call(
         &self,

@@ -113,7 +113,7 @@ impl Route {
     }
 
     /// A route that only forwards, without limits of any kind. The proxy's own routes begin with it.
-    pub fn forwarding(
+    pub(crate) fn forwarding(
         name: &str,
         target: Target,
         failure_when: FailureWhen,

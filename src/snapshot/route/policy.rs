@@ -100,7 +100,7 @@ pub struct Retry {
 
 impl Retry {
     /// One retry, without a pause.
-    pub fn once(on: RetryOn, methods: RetryMethods, max_body: usize) -> Self {
+    pub(crate) fn once(on: RetryOn, methods: RetryMethods, max_body: usize) -> Self {
         Self {
             policy: RetryPolicy {
                 num_retries: 1,

@@ -100,7 +100,7 @@ impl RouteState {
     }
 
     /// The buckets of a rate limit of the route.
-    pub fn buckets(&self, name: &Arc<str>) -> Arc<Buckets> {
+    pub(crate) fn buckets(&self, name: &Arc<str>) -> Arc<Buckets> {
         let mut known = self.buckets.lock();
         Arc::clone(known.entry(Arc::clone(name)).or_default())
     }

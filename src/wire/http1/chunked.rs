@@ -17,15 +17,15 @@ use super::scan;
 
 /// Limits on what is read without getting any data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct ChunkedLimits {
+pub(crate) struct ChunkedLimits {
     /// Length of one chunk line, including CRLF.
-    pub line_bytes: usize,
+    pub(crate) line_bytes: usize,
     /// Total length of extensions, minus the data that came with them.
-    pub extension_bytes: usize,
+    pub(crate) extension_bytes: usize,
     /// Length of the trailer section.
-    pub trailer_bytes: usize,
+    pub(crate) trailer_bytes: usize,
     /// Number of trailer fields.
-    pub trailers: usize,
+    pub(crate) trailers: usize,
 }
 
 impl Default for ChunkedLimits {
@@ -41,7 +41,7 @@ impl Default for ChunkedLimits {
 
 /// Result of one decoding step.
 #[derive(Debug, PartialEq, Eq)]
-pub enum ChunkedData {
+pub(crate) enum ChunkedData {
     /// Data, at least one byte.
     Data(Bytes),
     /// The body is complete, with its trailers; the rest of the buffer belongs to the next message.
@@ -50,7 +50,7 @@ pub enum ChunkedData {
 
 /// Error in a chunked body. The connection must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum ChunkError {
+pub(crate) enum ChunkError {
     /// No digit, a sign, a space, or anything but CRLF or `;` after the digits.
     #[error("a chunk size is not a plain hexadecimal number")]
     BadSize,
@@ -82,7 +82,7 @@ pub enum ChunkError {
 
 impl ChunkError {
     /// Name for metrics and logs.
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::BadSize => "bad_chunk_size",
             Self::SizeTooLarge => "chunk_size_too_large",
@@ -109,7 +109,7 @@ enum ChunkedState {
 
 /// Decoder of one chunked body.
 #[derive(Debug)]
-pub struct ChunkedDecoder {
+pub(crate) struct ChunkedDecoder {
     state: ChunkedState,
     role: MessageKind,
     limits: ChunkedLimits,
@@ -121,7 +121,7 @@ pub struct ChunkedDecoder {
 
 impl ChunkedDecoder {
     /// Creates a decoder for a request body.
-    pub const fn new(limits: ChunkedLimits) -> Self {
+    pub(crate) const fn new(limits: ChunkedLimits) -> Self {
         Self {
             state: ChunkedState::Line,
             role: MessageKind::Request,
@@ -133,7 +133,7 @@ impl ChunkedDecoder {
     }
 
     /// Creates a decoder for a response body.
-    pub const fn of_answer(limits: ChunkedLimits) -> Self {
+    pub(crate) const fn of_answer(limits: ChunkedLimits) -> Self {
         Self {
             role: MessageKind::Response,
             ..Self::new(limits)
@@ -141,13 +141,13 @@ impl ChunkedDecoder {
     }
 
     /// True if [`ChunkedData::End`] has been returned.
-    pub fn is_done(&self) -> bool {
+    pub(crate) fn is_done(&self) -> bool {
         self.state == ChunkedState::Done
     }
 
     /// Number of trailer fields that were dropped because their names are forbidden there. They may be an attempt at request
     /// smuggling: do not reuse the connection.
-    pub const fn dropped_trailers(&self) -> usize {
+    pub(crate) const fn dropped_trailers(&self) -> usize {
         self.dropped
     }
 
@@ -156,7 +156,7 @@ impl ChunkedDecoder {
     ///
     /// # Errors
     /// The first error found; it is the same when called again.
-    pub fn decode(&mut self, buf: &mut BytesMut) -> Result<Option<ChunkedData>, ChunkError> {
+    pub(crate) fn decode(&mut self, buf: &mut BytesMut) -> Result<Option<ChunkedData>, ChunkError> {
         loop {
             match self.state {
                 ChunkedState::Line => {

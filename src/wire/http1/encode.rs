@@ -107,7 +107,7 @@ pub(super) fn add_keep_alive(out: &mut BytesMut, seconds: u64) {
 }
 
 /// Writes an informational response other than 101, always HTTP/1.1.
-pub fn informational(out: &mut BytesMut, status: StatusCode, headers: &Headers) {
+pub(crate) fn informational(out: &mut BytesMut, status: StatusCode, headers: &Headers) {
     debug_assert!(
         status.is_informational() && status != StatusCode::SWITCHING_PROTOCOLS,
         "not informational"
@@ -121,7 +121,7 @@ pub fn informational(out: &mut BytesMut, status: StatusCode, headers: &Headers) 
 /// Writes the part before the `length` bytes of a chunk; [`chunk_suffix`] belongs after them.
 ///
 /// `length` must not be 0, because an empty chunk ends the body.
-pub fn chunk_prefix(out: &mut BytesMut, length: usize) {
+pub(crate) fn chunk_prefix(out: &mut BytesMut, length: usize) {
     debug_assert!(length > 0, "an empty chunk ends the body");
     out.reserve(18);
     let digits = (usize::BITS - length.leading_zeros()).div_ceil(4);
@@ -132,12 +132,12 @@ pub fn chunk_prefix(out: &mut BytesMut, length: usize) {
 }
 
 /// Writes the part after the bytes of a chunk.
-pub fn chunk_suffix(out: &mut BytesMut) {
+pub(crate) fn chunk_suffix(out: &mut BytesMut) {
     out.extend_from_slice(b"\r\n");
 }
 
 /// Writes the chunk that ends a body, with its trailers. Forbidden trailers are left out.
-pub fn last_chunk(out: &mut BytesMut, trailers: Option<&HeaderMap>) {
+pub(crate) fn last_chunk(out: &mut BytesMut, trailers: Option<&HeaderMap>) {
     out.extend_from_slice(b"0\r\n");
     if let Some(trailers) = trailers {
         for (name, value) in trailers {

@@ -53,7 +53,7 @@ pub enum Framing {
 
 impl Framing {
     /// True if no body byte follows the head.
-    pub const fn is_empty(self) -> bool {
+    pub(crate) const fn is_empty(self) -> bool {
         matches!(self, Self::None | Self::Length(0))
     }
 }
@@ -186,7 +186,7 @@ impl From<LineError> for HeadError {
 
 impl HeadError {
     /// Name for metrics and logs.
-    pub const fn name(self) -> &'static str {
+    pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::BareLf => "bare_lf",
             Self::BareCr => "bare_cr",
@@ -246,14 +246,14 @@ impl HeadError {
 
 /// True if `buf`, which has no complete request, contains the beginning of one, and not just the empty line that may precede it.
 /// Distinguishes a slow request from an idle connection.
-pub fn has_begun(buf: &[u8]) -> bool {
+pub(crate) fn has_begun(buf: &[u8]) -> bool {
     !matches!(buf, [] | b"\r" | b"\r\n")
 }
 
 /// True if a request begins with HEAD, whatever follows: the response has no content (RFC 9110 §9.3.2), also when the request is
 /// refused.
 #[must_use]
-pub fn is_to_head(buf: &[u8]) -> bool {
+pub(crate) fn is_to_head(buf: &[u8]) -> bool {
     buf.strip_prefix(b"\r\n").unwrap_or(buf).starts_with(b"HEAD ")
 }
 

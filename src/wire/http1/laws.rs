@@ -20,14 +20,14 @@ use super::encode::{self, ConnectionField};
 use super::head::{self, Framing, HeadError, HeadLimits, ParsedRequest, ResponseHead};
 
 /// Small enough that random inputs meet them.
-pub const LIMITS: HeadLimits = HeadLimits {
+pub(crate) const LIMITS: HeadLimits = HeadLimits {
     head_bytes: 2048,
     headers: 24,
     target_bytes: 512,
 };
 
 /// Limits of chunked bodies in the same spirit.
-pub const CHUNK_LIMITS: chunked::ChunkedLimits = chunked::ChunkedLimits {
+pub(crate) const CHUNK_LIMITS: chunked::ChunkedLimits = chunked::ChunkedLimits {
     line_bytes: 64,
     extension_bytes: 128,
     trailer_bytes: 512,

@@ -801,7 +801,10 @@ pub struct Http1RequestBody {
 }
 
 impl Http1RequestBody {
-    pub fn poll_frame(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
+    pub(crate) fn poll_frame(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, BodyError>>> {
         let shared = &*self.shared;
         if !shared.continue_withheld.get() && shared.continue_owed.take() && !shared.answering.get() {
             encode::informational(
@@ -838,7 +841,7 @@ impl Http1RequestBody {
     }
 
     /// Takes content of a known length straight from the socket.
-    pub fn splice(&mut self) -> Option<Spliced> {
+    pub(crate) fn splice(&mut self) -> Option<Spliced> {
         let input = &mut *self.shared.input.borrow_mut();
         let spliced = input
             .decoder
@@ -848,23 +851,23 @@ impl Http1RequestBody {
         Some(spliced)
     }
 
-    pub fn has_client_left(&self) -> bool {
+    pub(crate) fn has_client_left(&self) -> bool {
         self.shared.io.borrow().as_ref().is_some_and(Io::has_peer_closed)
     }
 
-    pub fn awaits_continue(&self) -> bool {
+    pub(crate) fn awaits_continue(&self) -> bool {
         self.shared.continue_owed.get()
     }
 
-    pub fn withhold_continue(&self, withheld: bool) {
+    pub(crate) fn withhold_continue(&self, withheld: bool) {
         self.shared.continue_withheld.set(withheld);
     }
 
-    pub fn is_end_stream(&self) -> bool {
+    pub(crate) fn is_end_stream(&self) -> bool {
         self.shared.input.borrow().decoder.is_done()
     }
 
-    pub fn size_hint(&self) -> SizeHint {
+    pub(crate) fn size_hint(&self) -> SizeHint {
         self.shared.input.borrow().decoder.size_hint()
     }
 }
@@ -876,7 +879,7 @@ pub struct Http1Interim {
 }
 
 impl Http1Interim {
-    pub fn send(&self, status: StatusCode, headers: &Headers) {
+    pub(crate) fn send(&self, status: StatusCode, headers: &Headers) {
         self.shared.interim(status, headers);
     }
 }

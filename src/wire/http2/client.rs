@@ -40,8 +40,6 @@ pub struct Windows {
 impl Windows {
     /// 128 KiB.
     pub const USUAL: Self = Self { stream: 128 << 10 };
-    /// The same as [`Self::USUAL`].
-    pub const INDEPENDENT: Self = Self::USUAL;
 }
 
 const SEND_BUFFER: usize = 128 * 1024;
@@ -85,11 +83,6 @@ pub enum PrefaceReply {
     Other,
     /// The peer closed the connection without a reply.
     Closed,
-}
-
-/// Opens a connection to a peer that may not speak HTTP/2. Sends no request, so another protocol can be tried afterwards.
-pub async fn try_handshake(io: Io, windows: Windows) -> PrefaceReply {
-    Http2Client::fixed(windows).try_handshake(io).await
 }
 
 impl<'a> Http2Client<'a> {

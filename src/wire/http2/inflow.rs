@@ -192,7 +192,7 @@ impl Inbox {
 
 /// Content of a message received on a stream.
 #[derive(Debug)]
-pub struct RecvBody {
+pub(crate) struct RecvBody {
     inflow: Arc<Inflow>,
     /// Of the inbox; none after the end.
     key: Option<usize>,

@@ -31,7 +31,7 @@ use h2::SendStream;
 use http_body::Body;
 
 use super::BodyError;
-pub use inflow::RecvBody;
+pub(crate) use inflow::RecvBody;
 
 /// RFC 9113 §6.9.1.
 const LARGEST_WINDOW: u32 = (1 << 31) - 1;

@@ -69,7 +69,7 @@ const WINDOW_PER_STREAM: u32 = 8 * 1024;
 const CONNECTION_WINDOWS: (u32, u32) = (1 << 20, 64 << 20);
 
 /// Time over which early resets are counted.
-pub const RESET_WINDOW: Duration = Duration::from_secs(10);
+pub(crate) const RESET_WINDOW: Duration = Duration::from_secs(10);
 /// Greatest bookkeeping cost of small DATA frames that `inflow` has not taken yet, or that belong to no request any more.
 const SMALL_FRAMES: usize = 2 * 1024 * 1024;
 
@@ -726,7 +726,7 @@ pub struct Http2Interim {
 }
 
 impl Http2Interim {
-    pub fn send(&self, status: StatusCode, headers: &Headers) {
+    pub(crate) fn send(&self, status: StatusCode, headers: &Headers) {
         self.respond.send_interim(status, headers);
     }
 }

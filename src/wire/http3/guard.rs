@@ -77,7 +77,7 @@ impl From<Undecodable> for Fault {
 
 /// Reader of one request stream. After a [`Fault`] it must not be used any more.
 #[derive(Debug)]
-pub struct Guard {
+pub(crate) struct Guard {
     frames: Frames,
     max_size: usize,
     max_fields: usize,
@@ -97,7 +97,7 @@ pub struct Guard {
 
 impl Guard {
     /// Creates a reader with the limits for the size and the number of fields.
-    pub fn new(max_size: u32, max_fields: usize) -> Self {
+    pub(crate) fn new(max_size: u32, max_fields: usize) -> Self {
         Self {
             frames: Frames::new(max_size),
             max_size: max_size as usize,
@@ -113,12 +113,12 @@ impl Guard {
     }
 
     /// Buffer to which the next bytes of the stream are to be appended.
-    pub fn room(&mut self) -> &mut BytesMut {
+    pub(crate) fn room(&mut self) -> &mut BytesMut {
         self.frames.room(USUAL_HEAD)
     }
 
     /// Reports the end of the stream.
-    pub const fn end(&mut self) {
+    pub(crate) const fn end(&mut self) {
         self.has_all = true;
     }
 
@@ -126,7 +126,7 @@ impl Guard {
     ///
     /// # Errors
     /// The stream is no request.
-    pub fn head(&mut self, is_dry: bool) -> Result<Option<ReceivedRequest<()>>, Fault> {
+    pub(crate) fn head(&mut self, is_dry: bool) -> Result<Option<ReceivedRequest<()>>, Fault> {
         if self.head.is_none() {
             match self.frames.next() {
                 Some(Piece::Whole(HEADERS, section)) => self.head = Some(self.read_head(&section)?),
@@ -152,7 +152,7 @@ impl Guard {
     ///
     /// # Errors
     /// The content is malformed.
-    pub fn content(&mut self) -> Result<Option<Frame<Bytes>>, Fault> {
+    pub(crate) fn content(&mut self) -> Result<Option<Frame<Bytes>>, Fault> {
         self.read_content()?;
         if !self.is_whole && self.holds_back() {
             return Ok(None);
@@ -162,12 +162,12 @@ impl Guard {
     }
 
     /// True if the whole request has been taken.
-    pub const fn is_done(&self) -> bool {
+    pub(crate) const fn is_done(&self) -> bool {
         self.is_whole && self.data.is_none() && self.trailers.is_none()
     }
 
     /// Number of declared bytes that have not been taken.
-    pub fn left(&self) -> Option<u64> {
+    pub(crate) fn left(&self) -> Option<u64> {
         Some(self.left? + self.data.as_ref().map_or(0, |data| data.len() as u64))
     }
 

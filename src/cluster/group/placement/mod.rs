@@ -394,11 +394,6 @@ impl Placement {
         }
     }
 
-    /// True if it has been released from the queue, and still counts as running there.
-    pub const fn has_pass(&self) -> bool {
-        self.pass.is_some()
-    }
-
     /// Records that the member has taken the attempt, which makes room for the next one in the queue.
     pub fn succeeded(&mut self) {
         self.pass = None;

@@ -42,7 +42,7 @@ pub enum Preset {
 
 impl Preset {
     /// All known systems.
-    pub const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 7] = [
         Self::Patroni,
         Self::Etcd,
         Self::Consul,

@@ -150,15 +150,15 @@ pub enum Need<'a> {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Read<'a> {
     /// Policy of its route.
-    pub policy: &'a ReadPolicy,
+    pub(crate) policy: &'a ReadPolicy,
     /// Data that it has to see.
-    pub need: Need<'a>,
+    pub(crate) need: Need<'a>,
     /// Members that were already asked in vain.
-    pub tried: &'a Set,
+    pub(crate) tried: &'a Set,
     /// Arrival of the read, from which its wait counts.
-    pub since: Moment,
+    pub(crate) since: Moment,
     /// True if the leader has room for reads that replicas should have answered.
-    pub leader_has_room: bool,
+    pub(crate) leader_has_room: bool,
 }
 
 /// Decision about a read.

@@ -7,12 +7,6 @@ use crate::group::Observation;
 use bellwether_core::moment::Moment;
 
 impl GroupState {
-    /// True once the group follows one cluster.
-    #[must_use]
-    pub const fn has_identity(&self) -> bool {
-        self.cluster_id.is_some()
-    }
-
     /// True if a member that was asked at `since` or later has reported the identity that the group follows.
     #[must_use]
     pub fn is_identity_confirmed(&self, since: Moment) -> bool {

@@ -1744,7 +1744,7 @@ fn raise(high: &mut Vec<Epoch>, epoch: Epoch) -> bool {
 }
 
 /// Index of a former member in the history of leaders.
-pub const GONE: Member = Member(u16::MAX);
+pub(crate) const GONE: Member = Member(u16::MAX);
 
 /// Number of changes of leader that are remembered.
 pub const HISTORY: usize = 64;

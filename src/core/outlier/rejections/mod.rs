@@ -111,30 +111,6 @@ impl RejectionEvidence {
         self.latest
     }
 
-    /// True if the endpoint has served none of these requests, so that one success shows its recovery. That is always the case.
-    #[must_use]
-    pub const fn is_total(&self) -> bool {
-        true
-    }
-
-    /// True if the endpoint's streams had no content.
-    #[must_use]
-    pub fn is_about_streams(&self) -> bool {
-        self.latest == Rejection::NoContent
-    }
-
-    /// True for a request like the rejected ones.
-    #[must_use]
-    pub fn concerns(&self, pattern: RequestPattern) -> bool {
-        self.rejected.contains(&pattern.operation())
-    }
-
-    /// The time at which it was found.
-    #[must_use]
-    pub const fn at(&self) -> Moment {
-        self.at
-    }
-
     /// True if enough of the cluster serves these requests. Weights count, so that a canary cannot displace the stable version.
     fn is_confirmed<'a, I: Iterator<Item = (&'a ResponseSample, u32)>>(
         &self,
@@ -276,24 +252,6 @@ impl ResponseSample {
         }
     }
 
-    /// Records a response. Returns the evidence if the endpoint now serves nothing while the `others` do.
-    pub fn record<'a, I: Iterator<Item = &'a Self>>(
-        &self,
-        pattern: RequestPattern,
-        rejection: Option<Rejection>,
-        others: I,
-        settings: &OutlierSettings,
-        now: Moment,
-    ) -> Option<RejectionEvidence> {
-        self.record_weighted(
-            pattern,
-            rejection,
-            (1, others.map(|other| (other, 1))),
-            settings,
-            now,
-        )
-    }
-
     /// Like [`ResponseSample::record`], for an endpoint with a `weight` beside others with theirs.
     pub fn record_weighted<'a, I: Iterator<Item = (&'a Self, u32)>>(
         &self,
@@ -365,7 +323,7 @@ impl ResponseSample {
 
     /// True if this endpoint serves most of its requests, among them such as another was ejected for.
     #[must_use]
-    pub fn serves(&self, evidence: &RejectionEvidence) -> bool {
+    pub(crate) fn serves(&self, evidence: &RejectionEvidence) -> bool {
         let kept = self.lock();
         kept.history.mostly_serves() && kept.operations.has_served(&evidence.rejected, evidence.since)
     }

@@ -17,7 +17,7 @@ use bellwether_snapshot::Listener;
 
 /// Reason why a listener would no longer accept a connection.
 #[derive(Debug)]
-pub enum Withdrawal {
+pub(crate) enum Withdrawal {
     /// A handshake would fail like this.
     Tls(HandshakeError),
     /// The sender of the PROXY header is no longer trusted.
@@ -32,7 +32,7 @@ pub enum Withdrawal {
 
 /// Refusal of a connection that would be passed on as bytes, by a route of its listener.
 #[derive(Debug)]
-pub struct RouteRefusal {
+pub(crate) struct RouteRefusal {
     route: Arc<str>,
     /// True if the route is for some requests only.
     reads_request: bool,
@@ -61,7 +61,7 @@ impl fmt::Display for RouteRefusal {
 
 /// Permission of one connection.
 #[derive(Debug)]
-pub struct ConnectionPermit {
+pub(crate) struct ConnectionPermit {
     worker: Rc<Worker>,
     /// The listener in the last snapshot that has it.
     listener: Arc<Listener>,
@@ -94,7 +94,7 @@ impl ConnectionPermit {
     }
 
     /// Addresses and certificate of the client.
-    pub fn peer(&self) -> &PeerInfo {
+    pub(crate) fn peer(&self) -> &PeerInfo {
         &self.peer
     }
 
@@ -105,7 +105,7 @@ impl ConnectionPermit {
 
     /// Ready when the connection has to be closed. To be polled before the connection, so that it serves nothing more.
     #[inline]
-    pub fn poll_withdrawn(&mut self, task: &mut Context<'_>) -> Poll<Withdrawal> {
+    pub(crate) fn poll_withdrawn(&mut self, task: &mut Context<'_>) -> Poll<Withdrawal> {
         while self.schedule.is_due(&self.worker, task) {
             if let Err(withdrawal) = self.review() {
                 return Poll::Ready(withdrawal);

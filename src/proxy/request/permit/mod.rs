@@ -7,5 +7,5 @@ mod connection;
 mod request;
 pub(crate) mod schedule;
 
-pub use connection::{ConnectionPermit, RouteRefusal, Withdrawal};
+pub(crate) use connection::{ConnectionPermit, RouteRefusal, Withdrawal};
 pub(crate) use request::OriginalRouting;

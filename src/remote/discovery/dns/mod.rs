@@ -75,7 +75,7 @@ pub struct DnsSettings {
 }
 
 /// Runs until the receiver of the events is closed.
-pub async fn run(settings: DnsSettings, resolver: Arc<Resolver>, task: Task) {
+pub(crate) async fn run(settings: DnsSettings, resolver: Arc<Resolver>, task: Task) {
     let (steps, mut heard) = mpsc::channel(1);
     let follow = follow((), settings, resolver, task.seed, steps);
     let forward = async {

@@ -48,7 +48,7 @@ pub struct KnownPod {
 
 impl ServiceDirectory {
     /// An empty directory that a controller fills. `hurry` is notified when a connection waits for its news.
-    pub fn with_controller(own_namespace: &str, hurry: Arc<Notify>) -> Self {
+    pub(crate) fn with_controller(own_namespace: &str, hurry: Arc<Notify>) -> Self {
         let mut services = Services::default();
         own_namespace.clone_into(&mut services.own_namespace);
         Self {
@@ -70,7 +70,7 @@ impl ServiceDirectory {
     }
 
     /// Sets or removes an entry of the controller.
-    pub fn set(&mut self, key: &str, text: Option<&str>) {
+    pub(crate) fn set(&mut self, key: &str, text: Option<&str>) {
         let (Some(told), Some(services)) = (&mut self.told, &mut self.services) else {
             return;
         };
@@ -107,7 +107,7 @@ impl ServiceDirectory {
     }
 
     /// Writes the entries to a new file in memory, and keeps them and their changes only there.
-    pub fn keep_in(&mut self, path: &std::path::Path) -> std::io::Result<()> {
+    pub(crate) fn keep_in(&mut self, path: &std::path::Path) -> std::io::Result<()> {
         self.told
             .iter_mut()
             .try_for_each(|told| told.entries.keep_in(path))
@@ -127,7 +127,7 @@ impl ServiceDirectory {
     }
 
     /// Notes that the controller has answered a poll that was sent at this time.
-    pub fn confirm(&mut self, asked: Instant) {
+    pub(crate) fn confirm(&mut self, asked: Instant) {
         if let Some(told) = &mut self.told {
             told.current_at = Some(asked);
         }
