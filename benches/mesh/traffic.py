@@ -1,4 +1,4 @@
-"""The traffic reports of simulated sidecars, in the form of src/link/traffic."""
+"""The traffic reports of simulated sidecars, in the form of src/remote/link/traffic."""
 
 import itertools
 

@@ -1,7 +1,7 @@
 //! Elections for services that elect nobody: the proxies write the leader to etcd, Redis or Kubernetes.
 //!
 //! The applications of these tests ask every proxy whether they lead, and note how long they rely on the answer. The law is that
-//! of `src/core/tests/elections`: no two rely on it at the same time, and a later one has a greater epoch.
+//! of `src/consistency/tests/elections`: no two rely on it at the same time, and a later one has a greater epoch.
 
 use std::net::{SocketAddr, TcpListener};
 use std::process::{Command, Stdio};

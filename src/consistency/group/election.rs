@@ -15,7 +15,7 @@
 //! - **L6** An endpoint that queries its role cannot act without the proxy that it queries. So a proxy that a standby keeps
 //!   querying, and the holder never has, leaves the renewal to the other proxies. If none of them renews, it elects that standby.
 //!
-//! Invariant: two endpoints are never promised the same moment, whatever is late, lost or stopped. `src/core/tests/elections` shows
+//! Invariant: two endpoints are never promised the same moment, whatever is late, lost or stopped. `src/consistency/tests/elections` shows
 //! that, and that leaving out a rule breaks it.
 
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@
 //! ```
 //!
 //! Sagas, two-phase commit and try-confirm-cancel differ only in which requests their steps have, so one state machine
-//! ([`Coordinator`]) serves all three. `src/core/tests/transactions` enumerates its runs.
+//! ([`Coordinator`]) serves all three. `src/consistency/tests/transactions` enumerates its runs.
 
 pub mod caller;
 mod coordinator;

@@ -12,7 +12,7 @@
 //! A simulator that finds nothing has to show that it would: each [`Mistake`] breaks the law.
 //!
 //! ```text
-//! BELLWETHER_SEEDS=20000 cargo test -p bellwether-core --test elections
+//! BELLWETHER_SEEDS=20000 cargo test -p bellwether-consistency --test elections
 //! ```
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "a test fails that way")]

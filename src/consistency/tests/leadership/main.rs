@@ -9,8 +9,8 @@
 //! A simulator that finds nothing has to show that it would: `controls` leaves out one rule of the proxy at a time.
 //!
 //! ```text
-//! BELLWETHER_SEED=17 cargo test -p bellwether-core --test leadership replay -- --nocapture
-//! BELLWETHER_SEEDS=20000 cargo test -p bellwether-core --test leadership
+//! BELLWETHER_SEED=17 cargo test -p bellwether-consistency --test leadership replay -- --nocapture
+//! BELLWETHER_SEEDS=20000 cargo test -p bellwether-consistency --test leadership
 //! ```
 
 #![allow(
@@ -80,7 +80,7 @@ fn report(seed: u64, without: Option<Rule>, tail: usize) -> Option<String> {
     _ = writeln!(text, "seed {seed}: {}\n{}\n", wrong.what, wrong.detail);
     _ = writeln!(
         text,
-        "once more: BELLWETHER_SEED={seed} cargo test -p bellwether-core --test leadership replay -- --nocapture"
+        "once more: BELLWETHER_SEED={seed} cargo test -p bellwether-consistency --test leadership replay -- --nocapture"
     );
     Some(text)
 }
