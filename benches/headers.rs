@@ -107,7 +107,7 @@ fn main() {
 
 fn request(bytes: &[u8], limits: &HeadLimits) -> ParsedRequest {
     let mut buffer = BytesMut::from(bytes);
-    head::parse_request(&mut buffer, limits, &mut 0)
+    head::parse_request(&mut buffer, limits, &mut 0, false)
         .expect("a valid request")
         .expect("a whole request")
 }

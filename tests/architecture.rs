@@ -1,4 +1,4 @@
-//! Rules that the compiler does not check: `core` and `checkers` stand alone, and documents point at what exists.
+//! Rules that the compiler does not check: `core` and `consistency` are pure, `checkers` stands alone, and documents point at what exists.
 
 #![allow(
     clippy::expect_used,
@@ -131,16 +131,30 @@ fn the_checkers_depend_on_nothing() {
     );
 }
 
+/// Crates that only compute values from values: they read no clock, draw no random numbers, and do no I/O.
+const PURE_CRATES: [&str; 4] = ["base64", "bellwether-core", "encoding_rs", "ipnet"];
+
 #[test]
-fn core_depends_on_nothing() {
-    let manifest = read("src/core/Cargo.toml");
-    let dependencies = manifest
-        .split("[dependencies]")
-        .nth(1)
-        .map_or("", |rest| rest.split('[').next().unwrap_or(""));
-    assert_eq!(dependencies.trim(), "", "bellwether-core has a dependency");
-    for file in sources("src/core") {
-        if file.ends_with("tests.rs") || file.starts_with("src/core/tests") {
+fn core_and_consistency_are_pure() {
+    assert_pure("src/core");
+    assert_pure("src/consistency");
+}
+
+fn assert_pure(folder: &str) {
+    let manifest = read(format!("{folder}/Cargo.toml"));
+    let section = manifest
+        .lines()
+        .skip_while(|line| *line != "[dependencies]")
+        .skip(1);
+    for line in section.take_while(|line| !line.starts_with('[')) {
+        let name = line.split(['.', ' ']).next().unwrap_or_default();
+        assert!(
+            ["", "#"].contains(&name) || PURE_CRATES.contains(&name),
+            "{folder} depends on {name}, which is not in the list of pure crates"
+        );
+    }
+    for file in sources(folder) {
+        if file.ends_with("tests.rs") || file.starts_with(format!("{folder}/tests")) {
             continue;
         }
         let code = code(&read(&file));
@@ -154,14 +168,20 @@ fn core_depends_on_nothing() {
         for word in [
             "std::time::Instant",
             "SystemTime",
-            "std::net",
+            // Addresses are values, so `std::net` as a whole is allowed.
+            "TcpListener",
+            "TcpStream",
+            "UdpSocket",
+            "ToSocketAddrs",
+            "to_socket_addrs",
+            "std::os",
             "std::fs",
             "std::thread",
             "RandomState",
         ] {
             assert!(
                 !code.contains(word),
-                "{}: {word} has no place in core",
+                "{}: {word} has no place in a pure crate",
                 file.display()
             );
         }

@@ -15,10 +15,9 @@ use serde::{Deserialize, Serialize};
 
 use super::content::{LimitedContent, read, said};
 use super::context::AdminContext;
-use super::overrides::{DEFAULT_TTL, MAX_TTL};
+use super::overrides::read_ttl;
 use super::problem::{self, Problem};
 use bellwether_cluster::active_breaker::ActiveBreaker;
-use bellwether_config::units::Scalar as _;
 use bellwether_snapshot::Snapshot;
 use bellwether_telemetry::WorkerId;
 
@@ -238,14 +237,7 @@ pub(super) async fn order(
     body: LimitedContent,
 ) -> Result<Response, Problem> {
     let order: BreakerOrder = read(&body)?;
-    let ttl = match &order.ttl {
-        None => DEFAULT_TTL,
-        Some(text) => Duration::parse(text)
-            .map_err(|_refusal| Problem::new(400, "`ttl` is a duration with a unit, like `10m`"))?,
-    };
-    if ttl.is_zero() || ttl > MAX_TTL {
-        return Err(Problem::new(400, "`ttl` is above 0 and at most 24h"));
-    }
+    let ttl = read_ttl(order.ttl.as_deref())?;
     let reason = said(order.reason, "")?;
     let snapshot = context.cell.load();
     let (active_breaker, _) = find(&snapshot, &id)?;

@@ -208,23 +208,11 @@ pub struct Unresolved {
 }
 
 /// Explains a request with a snapshot. `now` is the time in a running proxy, and adds its learned state; none for a
-/// snapshot that was compiled from a file.
+/// snapshot that was compiled from a file. It assumes that the `unresolved` names and sources will provide endpoints.
 ///
 /// # Errors
 /// The question is invalid.
 pub fn explain(
-    snapshot: &Snapshot,
-    question: &ExplainedRequest,
-    now: Option<Moment>,
-) -> Result<Explanation, QuestionError> {
-    explain_with(snapshot, &Unresolved::default(), question, now)
-}
-
-/// Like [`explain`], and assumes that the `unresolved` names and sources will provide endpoints.
-///
-/// # Errors
-/// The question is invalid.
-pub fn explain_with(
     snapshot: &Snapshot,
     unresolved: &Unresolved,
     question: &ExplainedRequest,

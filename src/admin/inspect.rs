@@ -188,10 +188,10 @@ impl<'a> ListenerView<'a> {
     fn new(listener: &'a Listener, snapshot: &'a Snapshot) -> Self {
         let protocols = [
             (
-                listener.postgres().is_none() && listener.all_tcp().next().is_some(),
+                listener.postgres.is_none() && listener.all_tcp().next().is_some(),
                 "tcp",
             ),
-            (listener.postgres().is_some(), "postgres"),
+            (listener.postgres.is_some(), "postgres"),
             (listener.http1.is_some(), "http1"),
             (listener.http2.is_some(), "http2"),
             (listener.http3.is_some(), "http3"),

@@ -74,9 +74,8 @@ pub use copies::{CopiesView, EndpointCopiesView};
 pub use drills::end_drills;
 pub use explain::{
     EndpointChoice, ExplainedRequest, Explanation, HeaderValues, MatchedRoute, Near, QuestionError, Skipped,
-    explain,
+    Unresolved, explain,
 };
-pub use explain::{Unresolved, explain_with};
 pub use fleet::{FleetRedisView, FleetView};
 pub use leader_orders::LeaderOrders;
 pub use leaders::{GroupMemberView, GroupView, Leaders, epoch_number};

@@ -4,7 +4,6 @@
 //! Handlers translate requests and wait, and the supervisor executes the commands ([`OperatorCommand`]).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Extension;
 use axum::extract::{Path, State};
@@ -18,11 +17,10 @@ use super::context::AdminContext;
 use super::explain::{self as explained, ExplainedRequest, Explanation};
 use super::inspect;
 use super::override_timers;
-use super::overrides::{DEFAULT_TTL, DoneTo, MAX_TTL, Shown};
+use super::overrides::{DoneTo, Shown, read_ttl};
 use super::problem::{self, Problem};
 use super::security::is_local;
 use bellwether_cluster::Endpoint;
-use bellwether_config::units::Scalar as _;
 use bellwether_net::PeerInfo;
 use bellwether_telemetry::LogLevel;
 
@@ -189,14 +187,7 @@ pub(super) async fn set_override(
     body: LimitedContent,
 ) -> Result<Response, Problem> {
     let request: OverrideRequest = read(&body)?;
-    let ttl = match &request.ttl {
-        None => DEFAULT_TTL,
-        Some(text) => Duration::parse(text)
-            .map_err(|_refusal| Problem::new(400, "`ttl` is a duration with a unit, like `10m`"))?,
-    };
-    if ttl.is_zero() || ttl > MAX_TTL {
-        return Err(Problem::new(400, "`ttl` is above 0 and at most 24h"));
-    }
+    let ttl = read_ttl(request.ttl.as_deref())?;
     let from = peer.map_or_else(|| "unknown".to_owned(), |peer| peer.peer.to_string());
     let (reason, author) = (said(request.reason, "")?, said(request.author, &from)?);
     {
@@ -267,7 +258,12 @@ pub(super) async fn explain(
 ) -> Result<Response, Problem> {
     let question: ExplainedRequest = read(&body)?;
     let snapshot = context.cell.load();
-    let explanation: Explanation = explained::explain(&snapshot, &question, Some(context.clock.now()))
-        .map_err(|error| Problem::new(400, error.to_string()))?;
+    let explanation: Explanation = explained::explain(
+        &snapshot,
+        &explained::Unresolved::default(),
+        &question,
+        Some(context.clock.now()),
+    )
+    .map_err(|error| Problem::new(400, error.to_string()))?;
     Ok(problem::ok(&explanation))
 }

@@ -16,8 +16,11 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
+use super::problem::Problem;
+use bellwether_config::units::Scalar as _;
+
 /// Default for `ttl`.
-pub(super) const DEFAULT_TTL: Duration = Duration::from_secs(600);
+const DEFAULT_TTL: Duration = Duration::from_secs(600);
 /// Maximum for `ttl`.
 pub(super) const MAX_TTL: Duration = Duration::from_secs(86_400);
 /// Maximum number of overrides.
@@ -95,5 +98,14 @@ impl Overrides {
         if entries.get(key).is_some_and(|entry| entry.serial == serial) {
             entries.remove(key);
         }
+    }
+}
+
+/// Reads the `ttl` of a request to override an endpoint or a circuit breaker.
+pub(super) fn read_ttl(text: Option<&str>) -> Result<Duration, Problem> {
+    match text.map_or(Ok(DEFAULT_TTL), Duration::parse) {
+        Ok(ttl) if !ttl.is_zero() && ttl <= MAX_TTL => Ok(ttl),
+        Ok(_) => Err(Problem::new(400, "`ttl` is above 0 and at most 24h")),
+        Err(_) => Err(Problem::new(400, "`ttl` is a duration with a unit, like `10m`")),
     }
 }

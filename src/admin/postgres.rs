@@ -159,7 +159,7 @@ pub(super) async fn explain(
         });
         let loading = tokio::time::timeout(
             Duration::from_secs(30),
-            Box::pin(cluster.load_catalog_for(&database, pinning, context.clock.now())),
+            Box::pin(cluster.load_catalog(&database, pinning, context.clock.now())),
         );
         let loaded = loading
             .await

@@ -110,7 +110,7 @@ async fn connection(
     let tls = rules.as_ref().and_then(|rules| rules.security.load().tls.clone());
     let io = match tls {
         None => io,
-        Some(tls) => match timeout(HANDSHAKE_TIMEOUT, tls.accept(io)).await {
+        Some(tls) => match timeout(HANDSHAKE_TIMEOUT, tls.accept(io, None)).await {
             Ok(Ok((io, info))) => {
                 peer.tls = Some(info);
                 io

@@ -1054,7 +1054,7 @@ fn a_file_knows_the_rules_and_no_leader() {
         url: "http://a/x".to_owned(),
         ..ExplainedRequest::default()
     };
-    let explanation = explain(&compiled.snapshot, &question, None).unwrap();
+    let explanation = explain(&compiled.snapshot, &crate::Unresolved::default(), &question, None).unwrap();
     assert_eq!(explanation.result, "would be sent to the leader of db");
     let placement = &explanation.placements[0];
     assert_eq!((&placement.phase, placement.asked.len()), (&None, 0));

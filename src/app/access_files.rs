@@ -64,7 +64,7 @@ impl Supervisor {
     pub(super) fn reconcile_access_files(&mut self) {
         let options = watch_options(&self.plan);
         let mut running = std::mem::take(&mut self.tasks.access_files.followers);
-        for (key, planned) in self.plan.access_files() {
+        for (key, planned) in &self.plan.access_files {
             let file = &planned.file;
             let follower = (running.remove(key))
                 .filter(|follower| Arc::ptr_eq(&follower.file, file) && follower.options == options)
@@ -127,7 +127,7 @@ impl Supervisor {
 
     fn report_access_files(&mut self) {
         let mut problems = BTreeMap::new();
-        for ((_, path), planned) in self.plan.access_files() {
+        for ((_, path), planned) in &self.plan.access_files {
             problems.extend((planned.file.problem(planned.uses)).map(|problem| (path.clone(), problem)));
         }
         for (path, problem) in &problems {

@@ -134,7 +134,7 @@ impl Checker {
             let change = {
                 let mut checks = self.state.checks.lock();
                 let checks = checks.get_or_insert(Checks::new(Initial::Up));
-                checks.apply(&pace, result, Others::Available)
+                checks.apply(&pace, result)
             };
             if let Some(change) = change {
                 conclusion(cluster, index, change, outcome, event_cx);

@@ -20,7 +20,7 @@ use super::supervisor::Supervisor;
 use bellwether_admin::AdminContext;
 use bellwether_admin::override_timers::{self, SavedOverride};
 use bellwether_cluster::health::reason;
-use bellwether_leader::epochs;
+use bellwether_net::file;
 use bellwether_snapshot::StateStore;
 use bellwether_snapshot::memory::{RestoredCounts, SavedState, address_of};
 
@@ -68,7 +68,7 @@ impl Supervisor {
                 return;
             };
             let shown = path.clone();
-            let written = tokio::task::spawn_blocking(move || epochs::replace(&path, &learned));
+            let written = tokio::task::spawn_blocking(move || file::replace(&path, &learned));
             if let Ok(Err(error)) = written.await {
                 tracing::error!(path = %shown.display(), %error, "the learned state could not be saved");
             }
@@ -214,7 +214,7 @@ mod tests {
         for _ in 0..20 {
             let admission = route.admit(&settings, &Traits::none, now, &mut rng);
             let permit = admission.verdict.expect("closed");
-            route.record(&settings, permit, FAILURE, &Traits::none, now, &mut rng);
+            route.record(&settings, permit, FAILURE, &Traits::none, now);
         }
         assert_eq!(route.state(), BreakerState::Open);
         let cluster = registry.cluster(&"app".into());

@@ -200,11 +200,11 @@ struct OpenedResources {
     operators: Operators,
 }
 
-/// Starts a proxy that may be a sidecar with a controller.
+/// Starts the proxy, which with a `link` is a sidecar with a controller. Must be called on the control runtime.
 ///
 /// # Errors
-/// As for [`start`].
-pub async fn start_linked(
+/// The configuration has errors, or the machine does not provide a resource.
+pub async fn start(
     options: StartOptions,
     link: Option<(SidecarLink, PodFiles)>,
 ) -> Result<RunningProxy, NotStarted> {

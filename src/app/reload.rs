@@ -661,7 +661,7 @@ impl Supervisor {
 
 /// The files of `body_file`. They cause a reload, unlike the access files beside them, which are followed on their own.
 pub(super) fn body_files(plan: &Plan) -> Vec<PathBuf> {
-    let access_files = plan.recording().access_files();
+    let access_files = plan.recording.access_files();
     let others = plan.user_files.iter().filter(|file| !access_files.contains(file));
     others.cloned().collect()
 }

@@ -100,7 +100,7 @@ fn more(count: usize, what: &str) -> Option<String> {
 
 fn listener_line(listener: &Listener, snapshot: &Snapshot, sockets: &Sockets) -> String {
     let scheme = match (&listener.tcp, &listener.tls) {
-        _ if listener.postgres().is_some() => "postgres",
+        _ if listener.postgres.is_some() => "postgres",
         (None, Some(_)) => "https",
         (None, None) => "http",
         (Some(_), Some(_)) => "tls",

@@ -434,7 +434,7 @@ impl Supervisor {
     fn prepare(&self, clusters: &[Arc<Cluster>]) {
         let checked: HashSet<&str> = self.plan.probes.iter().map(|plan| &*plan.cluster).collect();
         let told: HashSet<&str> = self.plan.discovery.iter().map(|task| &*task.cluster).collect();
-        self.vitals.set_scoring(self.plan.has_self_health());
+        self.vitals.set_scoring(self.plan.has_self_health);
         self.plan.limit_windows(self.overload.windows());
         for cluster in clusters {
             cluster.activate();

@@ -14,7 +14,7 @@ pub(super) fn upkeep(agenda: &Agenda, event_cx: EventContext<'_>, rng: &mut Prng
     } = event_cx;
     let snapshot = agenda.snapshot();
     for active_breaker in agenda.routes().flat_map(|route| route.breakers.iter()) {
-        if let Some(change) = active_breaker.breaker.tick(&active_breaker.settings, now, rng) {
+        if let Some(change) = active_breaker.breaker.tick(&active_breaker.settings, now) {
             active_breaker.changed(worker, events, snapshot.generation, &change);
         }
     }

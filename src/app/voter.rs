@@ -68,7 +68,7 @@ fn start(
         }
     }
     parts.metrics.set_voter_up(false);
-    Voter::start_joinable(
+    Voter::start(
         settings.clone(),
         socket,
         Box::new(reporter(settings.name.clone(), parts)),

@@ -4,12 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use bellwether_consistency::group::cached::Provenance;
-use bellwether_headers::{HeaderFlags, Headers, ValueRef};
+use bellwether_headers::{HeaderFlags, Headers, ValueRef, date};
 use bellwether_telemetry::NotStored;
 use http::{StatusCode, header};
 
 use crate::content::Content;
-use crate::date;
 use crate::key::KeyBytes;
 use crate::memory::{Charge, with_overhead};
 use crate::response::{Exchange, Terms};
@@ -89,8 +88,8 @@ impl Entry {
             request.insert(header::IF_NONE_MATCH, tag);
             return true;
         }
-        let dates =
-            date::in_header(&self.headers, "last-modified").zip(date::in_header(&self.headers, "date"));
+        let dates = date::in_header(&self.headers, http::header::LAST_MODIFIED)
+            .zip(date::in_header(&self.headers, http::header::DATE));
         let is_reliable = self.provenance.is_none()
             && self.terms.freshness.lifetime.is_some()
             && dates.is_some_and(|(modified, sent)| modified < sent);

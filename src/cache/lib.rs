@@ -5,7 +5,6 @@
 //!                            response     whether a response may be stored
 //!                            freshness    its age, and when it may be used
 //!                            vary         which requests it suits
-//!                            conditions   which part of it a request gets
 //! state, for all workers     store        entries by key, running fetches, eviction
 //!                            content      a body, which can be read while it arrives
 //!                            memory       the count of all bytes
@@ -13,9 +12,7 @@
 //!
 //! Nothing here reads a clock or uses a socket. The `cache` module of the proxy sends the requests.
 
-mod conditions;
 mod content;
-mod date;
 mod directives;
 mod entry;
 mod freshness;
@@ -30,7 +27,6 @@ mod tests;
 mod vary;
 
 pub use self::{
-    conditions::{Selection, remove_conditions, select},
     content::{Content, ContentReader, ContentWriter, Piece},
     entry::Entry,
     freshness::{Failure, Freshness, Settings, StaleIfError},

@@ -6,10 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::Moment;
-use bellwether_headers::{HeaderLine, Headers};
+use bellwether_headers::{HeaderLine, Headers, date};
 use bellwether_telemetry::NotStored;
 
-use crate::date;
 use crate::directives::{self, Directives};
 use crate::freshness::{Freshness, Settings, StaleUse};
 use crate::request::Audience;
@@ -111,14 +110,14 @@ fn is_event_stream(headers: &Headers) -> bool {
 
 fn freshness(exchange: &Exchange<'_>, said: &Directives) -> Freshness {
     let headers = exchange.headers;
-    let date = date::in_header(headers, "date");
+    let date = date::in_header(headers, http::header::DATE);
     let mut is_stale_forbidden = said.no_cache || said.must_revalidate;
     let mut lifetime = said.s_maxage.or(said.max_age);
     if said.no_cache {
         lifetime = Some(Duration::ZERO);
     } else if lifetime.is_none() && headers.contains_key("expires") {
         // An invalid date, such as the customary 0, means that the response has expired (RFC 9111 §5.3).
-        let expires = date::in_header(headers, "expires");
+        let expires = date::in_header(headers, http::header::EXPIRES);
         is_stale_forbidden |= expires.is_none();
         lifetime = Some(
             expires

@@ -226,38 +226,6 @@ fn an_expired_response_is_used_only_as_far_as_the_response_and_the_route_allow()
 }
 
 #[test]
-fn conditions_and_ranges_select_from_a_stored_response() {
-    let stored = headers("etag: \"a,b\"\nlast-modified: Sun, 09 Sep 2001 01:46:40 GMT");
-    for (request, expected) in [
-        ("if-none-match: \"x\", W/\"a,b\"", Selection::NotModified),
-        (
-            "if-none-match: \"a\"\nif-modified-since: Sun, 09 Sep 2001 01:46:40 GMT",
-            Selection::Whole,
-        ),
-        (
-            "if-modified-since: Sun, 09 Sep 2001 01:46:40 GMT",
-            Selection::NotModified,
-        ),
-        (
-            "if-modified-since: Sun, 09 Sep 2001 01:46:39 GMT",
-            Selection::Whole,
-        ),
-        ("range: bytes=2-99999999999999999999999", Selection::Part(2..10)),
-        ("range: bytes=-3\nif-range: \"a,b\"", Selection::Part(7..10)),
-        ("range: bytes=-3\nif-range: \"old\"", Selection::Whole),
-        ("range: bytes=10-", Selection::Unsatisfiable),
-        ("range: bytes=5-2", Selection::Whole),
-        ("range: bytes=0-1,4-5", Selection::Whole),
-    ] {
-        assert_eq!(
-            select(&headers(request), &stored, Some(10)),
-            expected,
-            "{request}"
-        );
-    }
-}
-
-#[test]
 fn a_304_changes_neither_the_bytes_nor_what_they_depend_on() {
     let stored = headers("etag: \"1-gzip\"\ncontent-length: 9\nvary: cookie, accept\nx-a: old\nx-b: kept");
     let merged = merge_not_modified(

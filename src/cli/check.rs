@@ -260,13 +260,8 @@ pub(crate) fn load(named: Option<&Path>) -> Result<(Document, String), RefusedCo
         .read(&path)
         .map(|document| (document, name.clone()))
         .map_err(|diagnostics| {
-            let unreadable = diagnostics.iter().all(|diagnostic| diagnostic.code == "E0606");
-            if unreadable {
-                RefusedConfig {
-                    diagnostics: Box::new(diagnostics),
-                    name: String::new(),
-                    code: 4,
-                }
+            if diagnostics.iter().all(|diagnostic| diagnostic.code == "E0606") {
+                unreadable(diagnostics)
             } else {
                 refused(&name)(diagnostics)
             }
@@ -284,6 +279,10 @@ pub fn no_file() -> Diagnostic {
 fn missing(diagnostic: Diagnostic) -> RefusedConfig {
     let mut diagnostics = Diagnostics::default();
     diagnostics.push(diagnostic);
+    unreadable(diagnostics)
+}
+
+fn unreadable(diagnostics: Diagnostics) -> RefusedConfig {
     RefusedConfig {
         diagnostics: Box::new(diagnostics),
         name: String::new(),
@@ -306,13 +305,4 @@ pub(crate) fn look(hints: bool) -> Look {
 /// Writes to standard error. A failure is ignored, because it cannot be reported.
 pub(crate) fn complain(text: &str) {
     bellwether_telemetry::diagnostics::write(text);
-}
-
-/// Writes data to standard output. A closed reader is a failure.
-#[must_use]
-pub(crate) fn print(text: &str) -> ExitCode {
-    match std::io::stdout().lock().write_all(text.as_bytes()) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(_) => ExitCode::from(1),
-    }
 }

@@ -113,8 +113,7 @@ impl AdminClient {
                     ),
                 )
             })?;
-            let token = text::utf8(&token);
-            client.token = Some(String::from_utf8_lossy(&token).trim().to_owned());
+            client.token = Some(text::lossy(&token).trim().to_owned());
         } else if let Some(token) = std::env::var("BELLWETHER_ADMIN_TOKEN")
             .ok()
             .filter(|token| !token.is_empty())
@@ -406,7 +405,7 @@ pub(crate) fn escaped(text: &str) -> String {
     percent_encoding::utf8_percent_encode(text, percent_encoding::NON_ALPHANUMERIC).to_string()
 }
 
-/// Writes data to standard output.
+/// Writes data to standard output. A closed reader is a failure.
 pub(crate) fn print(text: &str) -> ExitCode {
     match std::io::stdout().lock().write_all(text.as_bytes()) {
         Ok(()) => ExitCode::SUCCESS,

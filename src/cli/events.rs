@@ -6,8 +6,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use clap::Args;
 use serde_json::Value;
 
+use super::OutputFormat;
 use super::client::{self, AdminArgs, AdminClient, CommandFailure};
-use super::status::{StatusFormat, text};
+use super::status::text;
 
 /// Lists the changes of state.
 #[derive(Debug, Args)]
@@ -19,8 +20,8 @@ pub(crate) struct EventsArgs {
     #[arg(long, value_name = "KINDS")]
     kind: Option<String>,
     /// Format of the output; `json` prints one event per line
-    #[arg(short, long, value_enum, default_value_t = StatusFormat::Text)]
-    output: StatusFormat,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Text)]
+    output: OutputFormat,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -72,10 +73,10 @@ impl EventCursor {
                 UNIX_EPOCH + Duration::from_millis(event["time"].as_u64().unwrap_or(0)),
             );
             lines += &match args.output {
-                StatusFormat::Text => {
+                OutputFormat::Text => {
                     format!("{time}  {:<11} {}\n", text(&event["kind"]), text(&event["text"]))
                 }
-                StatusFormat::Json => format!("{event}\n"),
+                OutputFormat::Json => format!("{event}\n"),
             };
         }
         Ok(lines)

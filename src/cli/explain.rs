@@ -8,14 +8,15 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::process::ExitCode;
 
-use clap::{Args, ValueEnum};
+use clap::Args;
 use serde_json::{Value, json};
 
+use super::OutputFormat;
 use super::check;
 use super::client::{self, AdminArgs, CommandFailure};
 use super::status::text;
 use bellwether_admin::{
-    EndpointChoice, ExplainedRequest, Explanation, HeaderValues, Unresolved, explain_statement, explain_with,
+    EndpointChoice, ExplainedRequest, Explanation, HeaderValues, Unresolved, explain, explain_statement,
 };
 use bellwether_config::check::is_workload;
 use bellwether_config::cluster::{Discovery, Role};
@@ -61,19 +62,10 @@ pub(crate) struct ExplainArgs {
     #[arg(long)]
     live: bool,
     /// Format of the output
-    #[arg(short, long, value_enum, default_value_t = ExplainFormat::Text)]
-    output: ExplainFormat,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Text)]
+    output: OutputFormat,
     #[command(flatten)]
     admin: AdminArgs,
-}
-
-/// Format of the output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum ExplainFormat {
-    /// Text for people.
-    Text,
-    /// JSON of the admin API.
-    Json,
 }
 
 /// Runs the command.
@@ -139,7 +131,7 @@ pub(crate) fn run(args: &ExplainArgs) -> ExitCode {
     let shown = match is_statement {
         true => explain_statement(&compiled.snapshot, args.listener.as_deref(), &args.url)
             .map(|answer| show_statement(&answer, args.output)),
-        false => explain_with(&compiled.snapshot, &unresolved(&document), &question, None)
+        false => explain(&compiled.snapshot, &unresolved(&document), &question, None)
             .map(|explanation| show(&explanation, args.output, &compiled.snapshot.mask))
             .map_err(|error| error.to_string()),
     };
@@ -226,7 +218,7 @@ fn question(args: &ExplainArgs) -> Result<ExplainedRequest, String> {
     })
 }
 
-fn show_statement(answer: &Value, form: ExplainFormat) -> ExitCode {
+fn show_statement(answer: &Value, form: OutputFormat) -> ExitCode {
     let first = format!(
         "listener {}: {}\n",
         text(&answer["listener"]),
@@ -234,15 +226,15 @@ fn show_statement(answer: &Value, form: ExplainFormat) -> ExitCode {
     );
     let notes = answer["notes"].as_array().into_iter().flatten();
     client::print(&match form {
-        ExplainFormat::Text => notes.fold(first, |lines, note| lines + "  " + &text(note) + "\n"),
-        ExplainFormat::Json => format!("{answer:#}\n"),
+        OutputFormat::Text => notes.fold(first, |lines, note| lines + "  " + &text(note) + "\n"),
+        OutputFormat::Json => format!("{answer:#}\n"),
     })
 }
 
-fn show(explanation: &Explanation, form: ExplainFormat, mask: &Mask) -> ExitCode {
+fn show(explanation: &Explanation, form: OutputFormat, mask: &Mask) -> ExitCode {
     let text = match form {
-        ExplainFormat::Text => mask.text(&explanation.text()).into_owned(),
-        ExplainFormat::Json => {
+        OutputFormat::Text => mask.text(&explanation.text()).into_owned(),
+        OutputFormat::Json => {
             let json = serde_json::to_string_pretty(explanation).unwrap_or_default();
             mask.json(&json) + "\n"
         }

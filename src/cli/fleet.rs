@@ -5,6 +5,7 @@ use std::process::ExitCode;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 
+use super::OutputFormat;
 use super::client::{self, AdminArgs, CommandFailure};
 use bellwether_admin::FleetView;
 use bellwether_raft::RaftView;
@@ -20,8 +21,8 @@ pub(crate) struct FleetArgs {
     /// Address of the new voter; the default is the old voter's address
     address: Option<String>,
     /// Format of the output
-    #[arg(short, long, value_enum, default_value_t = FleetFormat::Text)]
-    output: FleetFormat,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Text)]
+    output: OutputFormat,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -30,14 +31,6 @@ pub(crate) struct FleetArgs {
 enum FleetCommand {
     /// Replace a voter that has lost its machine or its Raft file with a proxy that has a new file
     Replace,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum FleetFormat {
-    /// Text for people.
-    Text,
-    /// JSON of the admin API.
-    Json,
 }
 
 /// Runs the command.
@@ -54,7 +47,7 @@ pub(crate) fn run(args: &FleetArgs) -> ExitCode {
                     .done()?
             }
         };
-        if args.output == FleetFormat::Json {
+        if args.output == OutputFormat::Json {
             return Ok(client::print(&format!("{answer:#}\n")));
         }
         let view: FleetView = serde_json::from_value(answer).map_err(|error| CommandFailure {

@@ -13,6 +13,7 @@ use bellwether_core::status::words::counted;
 use clap::{Args, ValueEnum};
 use serde_json::{Value, json};
 
+use super::OutputFormat;
 use super::client::{self, AdminArgs, AdminClient, CommandFailure, understood};
 use bellwether_admin::{GroupMemberView, GroupView, Leaders, epoch_number};
 use bellwether_config::units::Scalar as _;
@@ -32,8 +33,8 @@ pub(crate) struct LeaderArgs {
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
     /// Format of the output
-    #[arg(short, long, value_enum, default_value_t = LeaderFormat::Text)]
-    output: LeaderFormat,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Text)]
+    output: OutputFormat,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -51,21 +52,12 @@ enum LeaderOrder {
     AcceptEpoch,
 }
 
-/// Format of the output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum LeaderFormat {
-    /// Text for people.
-    Text,
-    /// JSON of the admin API.
-    Json,
-}
-
 /// Runs the command.
 #[must_use]
 pub(crate) fn run(args: &LeaderArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let answer = ask(args, &client).await?;
-        if args.output == LeaderFormat::Json {
+        if args.output == OutputFormat::Json {
             let json = serde_json::to_string_pretty(&answer).unwrap_or_default();
             return Ok(client::print(&(json + "\n")));
         }

@@ -28,7 +28,7 @@ pub mod wait;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum};
 
 /// A layer-7 proxy that keeps working when your services do not.
 #[derive(Debug, Parser)]
@@ -36,6 +36,15 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 pub struct Cli {
     #[command(subcommand)]
     command: Option<Job>,
+}
+
+/// Format of the output.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum OutputFormat {
+    /// Text for people.
+    Text,
+    /// JSON of the admin API.
+    Json,
 }
 
 #[derive(Debug, Subcommand)]
@@ -156,7 +165,7 @@ pub fn main() -> ExitCode {
         Some(Job::Quit(args)) => drain::quit(&args),
         Some(Job::Wait(args)) => wait::run(&args),
         Some(Job::LogLevel(args)) => loglevel::run(&args),
-        Some(Job::Version) => check::print(&format!("bellwether {}\n", env!("CARGO_PKG_VERSION"))),
+        Some(Job::Version) => client::print(&format!("bellwether {}\n", env!("CARGO_PKG_VERSION"))),
         None => {
             check::complain(&Cli::command().render_help().to_string());
             ExitCode::from(2)

@@ -167,7 +167,7 @@ pub(super) fn serve(
             signals,
             began,
         };
-        let started = Box::pin(app::start_linked(options, given.link)).await;
+        let started = Box::pin(app::start(options, given.link)).await;
         let mut running = started.map_err(|refused| {
             let failure = RefusedConfig {
                 diagnostics: Box::new(refused.diagnostics),

@@ -1,5 +1,6 @@
 //! `bellwether sessions`: lists the sessions of the listeners for PostgreSQL.
 
+use std::iter::zip;
 use std::process::ExitCode;
 
 use clap::Args;
@@ -72,31 +73,15 @@ pub(crate) fn table(sessions: &[Value], bond: &str) -> String {
         Value::Number(number) => number.to_string(),
         _ => "-".to_owned(),
     };
-    let mut rows = vec![
-        columns
-            .iter()
-            .map(|(heading, _)| (*heading).to_owned())
-            .collect::<Vec<_>>(),
-    ];
-    rows.extend(
-        sessions
-            .iter()
-            .map(|session| columns.iter().map(|(_, field)| cell(&session[*field])).collect()),
-    );
-    let width = |column: usize| {
-        rows.iter()
-            .map(|row| row[column].chars().count())
-            .max()
-            .unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..columns.len()).map(width).collect();
+    let headings = columns.iter().map(|(heading, _)| (*heading).to_owned());
+    let row = |session: &Value| Vec::from_iter(columns.iter().map(|(_, field)| cell(&session[*field])));
+    let mut rows = vec![Vec::from_iter(headings)];
+    rows.extend(sessions.iter().map(row));
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+    let widths: Vec<usize> = (0..columns.len()).filter_map(width).collect();
     let line = |row: &Vec<String>| {
-        let cells: Vec<_> = row
-            .iter()
-            .zip(&widths)
-            .map(|(cell, width)| format!("{cell:<width$}"))
-            .collect();
-        cells.join("  ").trim_end().to_owned() + "\n"
+        let cells = zip(row, &widths).map(|(cell, width)| format!("{cell:<width$}"));
+        Vec::from_iter(cells).join("  ").trim_end().to_owned() + "\n"
     };
     rows.iter().map(line).collect()
 }

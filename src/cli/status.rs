@@ -6,9 +6,10 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bellwether_core::status::words::{counted, one_line, span, with_countdown};
-use clap::{Args, ValueEnum};
+use clap::Args;
 use serde_json::Value;
 
+use super::OutputFormat;
 use super::client::{self, AdminArgs, AdminClient, CommandFailure};
 
 /// Shows what is wrong, since when, why, and what to do.
@@ -20,19 +21,10 @@ pub(crate) struct StatusArgs {
     #[arg(short, long)]
     watch: bool,
     /// Format of the output
-    #[arg(short, long, value_enum, default_value_t = StatusFormat::Text)]
-    output: StatusFormat,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Text)]
+    output: OutputFormat,
     #[command(flatten)]
     admin: AdminArgs,
-}
-
-/// Format of the output.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub(crate) enum StatusFormat {
-    /// Text for people.
-    Text,
-    /// JSON of the admin API.
-    Json,
 }
 
 /// Runs `status`. The exit code is 7 if users are affected.
@@ -44,8 +36,8 @@ pub(crate) fn run(args: &StatusArgs) -> ExitCode {
             return Ok(watch(args, &client).await);
         }
         let printed = client::print(&match args.output {
-            StatusFormat::Text => report(args, &overview),
-            StatusFormat::Json => format!("{overview:#}\n"),
+            OutputFormat::Text => report(args, &overview),
+            OutputFormat::Json => format!("{overview:#}\n"),
         });
         Ok(if overview["verdict"] == "fine" {
             printed
@@ -80,13 +72,13 @@ async fn watch(args: &StatusArgs, client: &AdminClient) -> ExitCode {
             })
         });
         let text = match (args.output, fetched) {
-            (StatusFormat::Json, Ok(overview)) => format!("{overview}\n"),
-            (StatusFormat::Json, Err(failure)) => {
+            (OutputFormat::Json, Ok(overview)) => format!("{overview}\n"),
+            (OutputFormat::Json, Err(failure)) => {
                 failure.report();
                 String::new()
             }
-            (StatusFormat::Text, Ok(overview)) => screen(&report(args, &overview)),
-            (StatusFormat::Text, Err(failure)) => screen(&failure.text),
+            (OutputFormat::Text, Ok(overview)) => screen(&report(args, &overview)),
+            (OutputFormat::Text, Err(failure)) => screen(&failure.text),
         };
         if client::print(&text) != ExitCode::SUCCESS {
             return ExitCode::SUCCESS;

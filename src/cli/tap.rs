@@ -13,9 +13,9 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::Value;
 use tokio::time::{interval, sleep};
 
+use super::OutputFormat;
 use super::check::complain;
 use super::client::{self, AdminArgs, AdminClient, CommandFailure};
-use super::status::StatusFormat;
 
 #[derive(Debug, Args)]
 pub(crate) struct TapArgs {
@@ -47,8 +47,8 @@ pub(crate) struct TapArgs {
     #[arg(long, value_parser = client::duration)]
     duration: Option<Duration>,
     /// Format of the output; `json` prints one request per line
-    #[arg(short, long, value_enum, default_value_t = StatusFormat::Text)]
-    output: StatusFormat,
+    #[arg(short, long, value_enum, default_value_t = OutputFormat::Text)]
+    output: OutputFormat,
     #[command(flatten)]
     admin: AdminArgs,
 }
@@ -115,8 +115,8 @@ async fn follow(args: &TapArgs, client: &AdminClient) -> Result<(), CommandFailu
             continue;
         }
         let shown = match args.output {
-            StatusFormat::Text => describe(&request),
-            StatusFormat::Json => printable(&request.to_string()) + "\n",
+            OutputFormat::Text => describe(&request),
+            OutputFormat::Json => printable(&request.to_string()) + "\n",
         };
         match io::stdout().write_all(shown.as_bytes()) {
             Ok(()) => left -= 1,

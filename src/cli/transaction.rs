@@ -6,11 +6,10 @@ use std::time::Duration;
 
 use clap::Args;
 use http::StatusCode;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 
 use super::check;
-use super::client::{self, AdminArgs, AdminClient, AdminResponse, CommandFailure, understood};
+use super::client::{self, AdminArgs, AdminClient, AdminResponse, CommandFailure, escaped, understood};
 use bellwether_admin::{TransactionList, TransactionView};
 use bellwether_config::units::Scalar as _;
 
@@ -68,28 +67,27 @@ pub(crate) fn run(args: &TransactionArgs) -> ExitCode {
 
 async fn ask(args: &TransactionArgs, client: &AdminClient) -> Result<AdminResponse, CommandFailure> {
     const PATH: &str = "/api/v1/transactions";
-    let encoded = |text| utf8_percent_encode(text, NON_ALPHANUMERIC);
     match (&args.id, &args.command) {
         (None, _) => {
             let route = args
                 .route
                 .as_ref()
-                .map(|route| format!("&route={}", encoded(route)));
+                .map(|route| format!("&route={}", escaped(route)));
             client
                 .get(&format!(
                     "{PATH}?state={}{}",
-                    encoded(&args.state),
+                    escaped(&args.state),
                     route.unwrap_or_default()
                 ))
                 .await
         }
-        (Some(id), None) => client.get(&format!("{PATH}/{}", encoded(id))).await,
+        (Some(id), None) => client.get(&format!("{PATH}/{}", escaped(id))).await,
         (Some(id), Some(command)) => {
             let content = json!({ "step": args.step, "reason": args.reason, "if_state": args.if_state });
             client
                 .send(
                     "POST",
-                    &format!("{PATH}/{}/{command}", encoded(id)),
+                    &format!("{PATH}/{}/{command}", escaped(id)),
                     Some(&content),
                 )
                 .await

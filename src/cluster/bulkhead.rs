@@ -1,7 +1,7 @@
 //! The size of a cluster's limit, as its [bulkhead](bellwether_core::bulkhead) and its fair queue see it.
 
 use bellwether_core::bulkhead::{Bulkhead, is_far_below};
-use bellwether_core::pages::Page;
+use bellwether_core::operation::OperationId;
 use bellwether_core::{Mode, Moment};
 
 use crate::{Cluster, ClusterState};
@@ -43,7 +43,7 @@ impl Cluster {
     }
 
     /// True if an operation may not have another slot, because other operations need them.
-    pub fn holds_back(&self, page: Page, now: Moment) -> bool {
+    pub fn holds_back(&self, page: OperationId, now: Moment) -> bool {
         let slots = || {
             let of_endpoints = (self.settings.max_in_flight_per_endpoint)
                 .map(|limit| limit.saturating_mul(self.serving_endpoints().max(1)));

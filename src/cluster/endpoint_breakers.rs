@@ -81,7 +81,6 @@ impl Cluster {
         permit: Permit,
         attempted: Attempted,
         event_cx: EventContext<'_>,
-        rng: &mut Prng,
     ) {
         let Attempted { outcome, took, .. } = attempted;
         let Some(active_breaker) = self.endpoints[index].guards.get(guard) else {
@@ -99,7 +98,6 @@ impl Cluster {
             outcome,
             &Traits::none,
             event_cx.now,
-            rng,
         );
         if let Some(change) = &change {
             self.breaker_changed(index, guard, change, event_cx);
@@ -107,7 +105,7 @@ impl Cluster {
     }
 
     /// Advances the breakers of all endpoints, and updates the number of breakers in each state.
-    pub(super) fn tick_breakers(&self, event_cx: EventContext<'_>, rng: &mut Prng) {
+    pub(super) fn tick_breakers(&self, event_cx: EventContext<'_>) {
         if self.guards.is_empty() {
             // A reload may have removed them.
             self.metrics.show_breakers(&[0; BreakerState::ALL.len()]);
@@ -118,7 +116,7 @@ impl Cluster {
             for (guard, active_breaker) in endpoint.guards.iter().enumerate() {
                 if let Some(change) = active_breaker
                     .breaker
-                    .tick(&active_breaker.settings, event_cx.now, rng)
+                    .tick(&active_breaker.settings, event_cx.now)
                 {
                     self.breaker_changed(index, guard, &change, event_cx);
                 }

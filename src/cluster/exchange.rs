@@ -518,7 +518,7 @@ fn start_http2(
         return Err(ExchangeError::Unsupported);
     }
     let request = http2_request(outgoing, secure, connection.exchanges() == 0)?;
-    http2::client::Http2Exchange::start_on(connection, request, body, connect).map(Box::new)
+    http2::client::Http2Exchange::start(connection, request, body, connect).map(Box::new)
 }
 
 /// Converts the request head to HTTP/2: scheme and authority in the URI, no `host` field (RFC 9113 §8.3.1).

@@ -148,11 +148,12 @@ impl RequestQueue {
         self.holders.get()?.lock().describe(now)
     }
 
-    /// Like [`RequestQueue::wait`], behind the flows that hold fewer slots. `enter` may [hold the flow back](Shares::hold_back).
+    /// Waits until `enter` finds a place, behind the flows that hold fewer slots. `enter` is called on this worker only, and
+    /// may [hold the flow back](Shares::hold_back).
     ///
     /// # Errors
-    /// As there.
-    pub async fn wait_fairly<T>(
+    /// The reason why no place was found. Dropping the future leaves the queue.
+    pub async fn wait<T>(
         &self,
         flow: Flow,
         wait_limit: QueueOptions,
@@ -220,7 +221,7 @@ impl RequestQueue {
     }
 
     fn next<'a>(&self, line: &'a mut Line<Waiter>, now: Moment) -> Option<(Spot, &'a Waiter)> {
-        line.next_by(now, QueuedRequest::put_out, |(flow, _)| self.shares.rank(*flow))
+        line.next(now, QueuedRequest::put_out, |(flow, _)| self.shares.rank(*flow))
     }
 
     /// True if all waiters have a lower priority.

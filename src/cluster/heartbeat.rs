@@ -13,15 +13,15 @@ use bellwether_core::Moment;
 use bellwether_core::arbiter::{Opinion, OpinionSource};
 use bellwether_core::heartbeat::{self, Beat, Received, ReportedState, Sender};
 use bellwether_core::outlier::Cap;
-use bellwether_core::phi::{Liveness, Suspicion};
+use bellwether_core::phi::{Liveness, SignsOfLife, Suspicion};
 use bellwether_core::self_health::Score;
 use bellwether_core::written::Key;
 
 use super::Cluster;
 use super::endpoint::reason;
 use super::health::SourceOpinion;
+pub use super::liveness::HeartbeatSettings;
 pub(crate) use super::liveness::Watched;
-pub use super::liveness::{HeartbeatSettings, SignsOfLife};
 use super::outliers::EventContext;
 use bellwether_telemetry::HeartbeatResult;
 

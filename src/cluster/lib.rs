@@ -231,24 +231,11 @@ impl Cluster {
         seat.map(Some).ok_or(NoPick::AtLimit)
     }
 
-    /// Takes a place for a request and picks the endpoint of its first attempt.
+    /// Takes a place for a request and picks the endpoint of its first attempt. A write goes to no standby.
     ///
     /// # Errors
     /// The reason why no endpoint was picked; [`NoPick::AtLimit`] is temporary.
     pub fn enter(
-        &self,
-        ask: &Ask<'_>,
-        now: Moment,
-        rng: &mut Prng,
-    ) -> Result<(Option<ClusterSeat>, Picked), NoPick> {
-        self.enter_for(Operation::Read, ask, now, rng)
-    }
-
-    /// Like [`Cluster::enter`]; a write goes to no standby.
-    ///
-    /// # Errors
-    /// As there.
-    pub fn enter_for(
         &self,
         operation: Operation,
         ask: &Ask<'_>,
@@ -256,7 +243,7 @@ impl Cluster {
         rng: &mut Prng,
     ) -> Result<(Option<ClusterSeat>, Picked), NoPick> {
         let seat = self.seat(ask.request_class, ask.priority)?;
-        match self.pick_for(operation, ask, now, rng) {
+        match self.pick(operation, ask, now, rng) {
             Ok(picked) => Ok((seat, picked)),
             Err(no_pick) => {
                 seat.into_iter().for_each(ClusterSeat::give_back_quietly);
@@ -274,8 +261,9 @@ impl Cluster {
         endpoint.metrics.attempt_started(worker);
     }
 
-    /// Like [`Cluster::again`], for a request that may still hold a place there: `held` hands that over.
-    pub fn again_with(
+    /// Picks the same endpoint once more, if it is still in service and has a place. The request may still hold a place
+    /// there, which `held` hands over.
+    pub fn again(
         &self,
         index: usize,
         ask: &Ask<'_>,
@@ -329,19 +317,11 @@ impl Cluster {
     }
 
     /// Picks the endpoint for the next attempt. An ejected endpoint whose probe is due comes first if the attempt may fail
-    /// ([`AttemptNeeds::probing`]), because nothing else brings it back.
+    /// ([`AttemptNeeds::probing`]), because nothing else brings it back. A write goes to no standby.
     ///
     /// # Errors
     /// The reason why no endpoint was picked.
-    pub fn pick(&self, ask: &Ask<'_>, now: Moment, rng: &mut Prng) -> Result<Picked, NoPick> {
-        self.pick_for(Operation::Read, ask, now, rng)
-    }
-
-    /// Like [`Cluster::pick`]; a write goes to no standby.
-    ///
-    /// # Errors
-    /// As there.
-    pub fn pick_for(
+    pub fn pick(
         &self,
         operation: Operation,
         ask: &Ask<'_>,

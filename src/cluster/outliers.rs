@@ -387,7 +387,7 @@ impl Cluster {
     /// Compares all endpoints and ends ejections whose time is over. To be called about once a second; returns the number of
     /// ejected endpoints.
     pub fn sweep(&self, event_cx: EventContext<'_>, rng: &mut Prng) -> u64 {
-        self.tick_breakers(event_cx, rng);
+        self.tick_breakers(event_cx);
         let Some(settings) = &self.settings.outlier else {
             self.pardon_all(event_cx);
             return 0;

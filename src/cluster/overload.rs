@@ -22,17 +22,6 @@ pub struct OverloadOptions {
     pub holds_writes: bool,
 }
 
-impl OverloadOptions {
-    /// Settings with these values.
-    pub const fn new(max_queue: u32, queue_timeout: Option<Duration>) -> Self {
-        Self {
-            max_queue,
-            queue_timeout,
-            holds_writes: false,
-        }
-    }
-}
-
 /// The state of the protection, which is kept over reloads.
 #[derive(Debug, Default)]
 pub struct OverloadState {

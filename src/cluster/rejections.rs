@@ -65,8 +65,7 @@ impl Cluster {
         let (Some(settings), Some(own)) = (&self.settings.outlier, self.endpoints[index].responses()) else {
             return;
         };
-        let Some(evidence) = own.record_weighted(pattern, rejection, self.beside(index), settings, now)
-        else {
+        let Some(evidence) = own.record(pattern, rejection, self.beside(index), settings, now) else {
             return;
         };
         let suspect = (self.place(index), &evidence);
@@ -87,12 +86,7 @@ impl Cluster {
     }
 
     /// What a response that is no failure says about the recovery of an ejected endpoint.
-    pub fn outcome_of_trial(
-        &self,
-        index: usize,
-        _pattern: RequestPattern,
-        rejection: Option<Rejection>,
-    ) -> AttemptOutcome {
+    pub fn outcome_of_trial(&self, index: usize, rejection: Option<Rejection>) -> AttemptOutcome {
         match self.endpoints[index].responses() {
             Some(own) => own.outcome_of_trial(rejection, self.beside(index)),
             None => AttemptOutcome::Success,

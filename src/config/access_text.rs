@@ -38,13 +38,12 @@ pub fn split_last_line(text: &str) -> (&str, &str) {
     text.split_at(text.rfind('\n').map_or(0, |at| at + 1))
 }
 
-/// Decodes UTF-8 or UTF-16, and ends each line with a line feed. Other bytes become U+FFFD, which does no harm in a comment.
+/// Decodes a file, and ends each line with a line feed. Invalid bytes become U+FFFD, which does no harm in a comment.
 #[must_use]
 pub fn plain_text(bytes: &[u8]) -> Arc<str> {
-    let bytes = text::utf8(bytes);
-    let text = String::from_utf8_lossy(&bytes);
+    let text = text::lossy(bytes);
     // A long list is read several times a second while it grows, and these searches are much quicker than one by character.
-    if text.is_ascii() && !b"\r\x0b\x0c".iter().any(|byte| bytes.contains(byte)) {
+    if text.is_ascii() && !b"\r\x0b\x0c".iter().any(|byte| text.as_bytes().contains(byte)) {
         return text.into();
     }
     let text = text.replace("\r\n", "\n").replace(OTHER_LINE_BREAKS, "\n");
@@ -55,6 +54,22 @@ pub fn plain_text(bytes: &[u8]) -> Arc<str> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn utf_16_without_a_mark_admits_nobody_and_opens_no_blocklist() {
+        use crate::access_files::AddressList;
+
+        let earlier = AddressList::first("list", &Ok(plain_text(b"192.0.2.1\n")));
+        for text in ["192.0.2.2", "192.0.2.2\n", "# banned\r\n192.0.2.2\r\n"] {
+            for order in [u16::to_le_bytes, u16::to_be_bytes] {
+                let bytes: Vec<u8> = text.encode_utf16().flat_map(order).collect();
+                let list = earlier.next(&Ok(plain_text(&bytes)), Progress::Still);
+                assert!(list.in_force().admitted.is_empty(), "{bytes:?}");
+                assert!(!list.in_force().blocked.is_empty(), "{bytes:?}");
+                assert_eq!(list.flaws()[0].kind.why(), text::HAS_NUL, "{bytes:?}");
+            }
+        }
+    }
 
     #[test]
     fn every_way_to_save_a_list_gives_the_same_text() {

@@ -7,6 +7,7 @@
 
 use std::net::IpAddr;
 
+use bellwether_core::text::HAS_NUL;
 use bellwether_route::address_set::{AddressRange, canonical};
 use ipnet::IpNet;
 
@@ -48,7 +49,7 @@ impl AddressLine {
             };
         }
         let Some((entry, rest)) = entry(word, rest) else {
-            return Self::Unusable(NOT_A_BLOCK);
+            return Self::Unusable(if word.contains('\0') { HAS_NUL } else { NOT_A_BLOCK });
         };
         if could_be_length(word, first_word(line.split_once(word).unwrap_or_default().1).0) {
             return Self::Unusable("has a number that could be the length of a block");

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::balance::BalancePolicy;
+use bellwether_core::phi::SignsOfLife;
 use bellwether_core::{Mode, panic};
 use bellwether_route::HashKey;
 use http::Method;
@@ -52,8 +53,7 @@ words! {
     ConsulHealth: "state", "states" { Passing = "passing", Warning = "warning", Any = "any" }
 }
 words! {
-    /// Source of signs of life.
-    HeartbeatSource: "source", "sources" { Any = "any", Probe = "probe", Push = "push", Traffic = "traffic" }
+    for SignsOfLife: "source", "sources" { Any = "any", Probe = "probe", Push = "push", Traffic = "traffic" }
 }
 words! {
     for panic::To: "choice", "choices" { All = "all", Reject = "reject" }
@@ -73,45 +73,45 @@ object! {
         /// Whether a starting proxy waits for this cluster's endpoints to be discovered before it reports itself as ready.
         delays_readiness: Sp<bool> = "true";
         /// How an endpoint is chosen for each request.
-        load_balancing: Sp<LoadBalancing> = "peak_ewma";
+        load_balancing: Sp<LoadBalancing> = "peak_ewma" for tenants;
         /// Turns on sticky sessions, which use a cookie to keep sending each client to the same endpoint.
-        sticky: Sp<Option<Arc<Sticky>>> = "off";
+        sticky: Sp<Option<Arc<Sticky>>> = "off" for tenants;
         /// The HTTP version for connections to endpoints. `auto` negotiates it by ALPN with `tls`, and otherwise uses HTTP/1.1, except that gRPC calls use HTTP/2 if the endpoint supports it.
-        protocol: Sp<UpstreamProtocol> = "auto";
+        protocol: Sp<UpstreamProtocol> = "auto" for tenants;
         /// Encrypts connections to endpoints. `true` verifies each endpoint's host name against the system's root certificates.
         tls: Sp<Option<Arc<ClusterTls>>> = "off";
         /// Uses the mesh's mutual TLS to call endpoints that have the label `sidecar: NAMESPACE/ACCOUNT` through their sidecars. It requires `identity`.
         sidecars: Option<Sp<bool>> = none as "false";
         /// Sends the client's address to endpoints in a PROXY protocol header. The proxy's own connections, such as health checks, send LOCAL (UNKNOWN in v1).
-        proxy_protocol: Sp<ProxyProtocolOut> = "off";
+        proxy_protocol: Sp<ProxyProtocolOut> = "off" for tenants;
         /// Probes each endpoint regularly, and removes those that fail from rotation. A string is the HTTP path to request.
-        health_check: Sp<Option<Arc<HealthCheck>>> = "off";
+        health_check: Sp<Option<Arc<HealthCheck>>> = "off" for tenants;
         /// Removes an endpoint from rotation when it stops showing signs of life.
         heartbeat: Option<Sp<Option<Arc<Heartbeat>>>> = none as "off; on with `leader`, unless that logs in at the endpoints";
         /// Watches the results of real requests, and temporarily ejects endpoints that do worse than the others.
-        outlier_detection: Sp<Option<Arc<OutlierDetection>>> = "{}" as "on";
+        outlier_detection: Sp<Option<Arc<OutlierDetection>>> = "{}" as "on" for tenants;
         /// Whether unhealthy endpoints are used as a last resort when too few healthy ones are left. Unless you set this explicitly, an endpoint that looks like a database standby gets no writes.
-        panic: Sp<Option<Panic>> = "{}" as "on, 0%";
+        panic: Sp<Option<Panic>> = "{}" as "on, 0%" for tenants;
         /// The time over which a new or recovered endpoint ramps up to its full share of the traffic.
-        slow_start: Sp<Option<Duration>> = "10s";
+        slow_start: Sp<Option<Duration>> = "10s" for tenants;
         /// The time limit for connecting to an endpoint, including the TLS handshake. `auto` allows 1 s, or up to 30 s while a busy endpoint is still accepting other connections, plus 5 s for TLS.
-        connect_timeout: Sp<WordOr<Auto, Duration>> = "auto" in (1, u32::MAX);
+        connect_timeout: Sp<WordOr<Auto, Duration>> = "auto" in (1, u32::MAX) for tenants;
         /// How connections to endpoints are limited, reused and kept alive.
-        connection_pool: Sp<Arc<ConnectionPool>> = "{}";
+        connection_pool: Sp<Arc<ConnectionPool>> = "{}" for tenants;
         /// Fixed limits on concurrent requests, and the queue for requests that exceed them.
-        limits: Sp<Arc<ClusterLimits>> = "{}";
+        limits: Sp<Arc<ClusterLimits>> = "{}" for tenants;
         /// Adjusts a limit on concurrent requests automatically, based on response times.
-        adaptive_concurrency: Sp<Option<AdaptiveConcurrency>> = "off";
+        adaptive_concurrency: Sp<Option<AdaptiveConcurrency>> = "off" for tenants;
         /// Limits retries to a share of the traffic, so that they cannot overload a failing cluster.
-        retry_budget: Sp<Option<Arc<RetryBudget>>> = "{}" as "on";
+        retry_budget: Sp<Option<Arc<RetryBudget>>> = "{}" as "on" for tenants;
         /// How the proxy finds the leader (primary), so that it can send writes there and reads to replicas. A single word names a preset, such as `etcd`.
-        leader: Sp<Option<Arc<Leader>>> = "off";
+        leader: Sp<Option<Arc<Leader>>> = "off" for tenants;
         /// Copies every write to all endpoints, for services without replication of their own. With `true`, undelivered writes are kept only in memory.
         replicate: Sp<Option<Arc<Replicate>>> = "off";
         /// When all clients of an operation give up waiting for the service, queues requests in the proxy and sheds those that the service cannot answer in time. HTTP writes are included only if you set this to `true` explicitly.
-        overload_protection: Option<Sp<bool>> = none as "true, unless the cluster has a `max_in_flight`, a `max_in_flight_per_endpoint` or an enforced `adaptive_concurrency`";
+        overload_protection: Option<Sp<bool>> = none as "true, unless the cluster has a `max_in_flight`, a `max_in_flight_per_endpoint` or an enforced `adaptive_concurrency`" for tenants;
         /// The request attribute that names the caller, such as `header:x-tenant`, so that [queues](overload.md#share-the-service-between-callers) can give each caller a fair share. Of a list, the first attribute that the request has counts. Without one, the caller is the client's mesh identity or address.
-        tenant: Option<Sp<Many<HashKey>>> = none;
+        tenant: Option<Sp<Many<HashKey>>> = none for tenants;
     }
 }
 
@@ -282,15 +282,15 @@ object! {
     /// [Load balancing](resilience.md#load-balancing) chooses an endpoint for each request. As a shorthand, you can give just the value of `policy`.
     LoadBalancing = "load_balancing", short policy {
         /// The algorithm. `peak_ewma` takes turns but avoids an endpoint that is clearly slower, busier or less reliable than the others, and `ring_hash` and `maglev` are consistent hashing. If `endpoints` have weights, the default becomes `round_robin`.
-        policy: Sp<BalancePolicy> = "peak_ewma";
+        policy: Sp<BalancePolicy> = "peak_ewma" for tenants;
         /// The request attributes to hash, such as `client_ip`, which `ring_hash` and `maglev` require. Requests that have none of them are spread evenly.
-        hash_on: Option<Sp<Many<HashKey>>> = none;
+        hash_on: Option<Sp<Many<HashKey>>> = none for tenants;
         /// Bounds the load under `ring_hash` and `maglev`. While an endpoint has more than this percentage of the average load, its requests spill over to the next one.
-        hash_balance_factor: Sp<Option<u32>> = "off" in (101, 10_000);
+        hash_balance_factor: Sp<Option<u32>> = "off" in (101, 10_000) for tenants;
         /// Prefers endpoints in the proxy's own zone (`runtime.zone`) as long as they have enough capacity.
-        zone_aware: Sp<bool> = "true";
+        zone_aware: Sp<bool> = "true" for tenants;
         /// In a cluster with a `leader`, the role that should serve reads for routes whose `consistency.read_from` is `any` or not set.
-        prefer: Sp<Prefer> = "none";
+        prefer: Sp<Prefer> = "none" for tenants;
     }
 }
 
@@ -298,33 +298,33 @@ object! {
     /// An active [health check](resilience.md#health-checks) finds a broken endpoint without waiting for client requests to fail. Set exactly one of `path`, `grpc_service`, `tcp` and `steps`. As a shorthand, you can give just the value of `path`.
     HealthCheck = "health_check", short path {
         /// Checks the endpoint with an HTTP request to this path.
-        path: Option<Sp<UrlPath>> = none;
+        path: Option<Sp<UrlPath>> = none for tenants;
         /// Checks this service with the gRPC health protocol. `""` checks the server as a whole.
-        grpc_service: Option<Sp<String>> = none;
+        grpc_service: Option<Sp<String>> = none for tenants;
         /// Checks only that the endpoint accepts a connection.
-        tcp: Option<Sp<bool>> = none;
+        tcp: Option<Sp<bool>> = none for tenants;
         /// Checks the endpoint by sending and expecting data, step by step on one connection.
         steps: Option<Sp<List<HealthCheckStep>>> = none;
         /// TLS settings for the check, which replace the cluster's whole `tls` block.
         tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "cluster's";
         /// The port to check, if it differs from the one that serves traffic.
-        port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535);
+        port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535) for tenants;
         /// The method of an HTTP check.
-        method: Sp<Method> = "GET";
+        method: Sp<Method> = "GET" for tenants;
         /// Headers to send with the check.
-        headers: Option<Sp<Map<String>>> = none;
+        headers: Option<Sp<Map<String>>> = none for tenants;
         /// The HTTP statuses that count as healthy.
-        expect_status: Sp<Many<StatusRange>> = "[200-299]" as "200-299";
+        expect_status: Sp<Many<StatusRange>> = "[200-299]" as "200-299" for tenants;
         /// A regex that must match the whole response body, or its first 4 KiB if it is longer.
         expect_body: Option<Sp<RegexText>> = none;
         /// The time between checks. Unless you set it explicitly, it has 20% jitter, and drops to at most 1 s while an endpoint is failing.
-        interval: Sp<Duration> = "5s" in (1, u32::MAX);
+        interval: Sp<Duration> = "5s" in (1, u32::MAX) for tenants;
         /// How long a check may take before it counts as failed.
-        timeout: Sp<Duration> = "2s" in (1, u32::MAX);
+        timeout: Sp<Duration> = "2s" in (1, u32::MAX) for tenants;
         /// The number of consecutive successful checks after which an endpoint is healthy again.
-        healthy_threshold: Sp<u32> = "2" in (1, 100);
+        healthy_threshold: Sp<u32> = "2" in (1, 100) for tenants;
         /// The number of consecutive failed checks after which an endpoint is unhealthy.
-        unhealthy_threshold: Sp<u32> = "3" in (1, 100);
+        unhealthy_threshold: Sp<u32> = "3" in (1, 100) for tenants;
     }
 }
 
@@ -348,7 +348,7 @@ object! {
     /// [Heartbeats](resilience.md#heartbeats) detect an endpoint that has gone silent. Unless you set `timeout`, a phi accrual failure detector learns how much silence is suspicious.
     Heartbeat = "heartbeat" {
         /// What counts as a sign of life: responses to the proxy's probes (`probe`), heartbeats that the endpoint sends to the admin API (`push`), responses to clients (`traffic`), or `any` of them.
-        source: Sp<HeartbeatSource> = "any";
+        source: Sp<SignsOfLife> = "any";
         /// The expected time between heartbeats.
         interval: Sp<Duration> = "1s" in (1, u32::MAX);
         /// The level of suspicion (phi) at which a silent endpoint leaves the rotation. At 8, the estimated chance of a false alarm is 1 in 10^8.
@@ -364,29 +364,29 @@ object! {
     /// [Outlier detection](resilience.md#ejection-outlier-detection) watches real requests, and ejects a failing endpoint by removing it from rotation for a while. By default, it compares endpoints with each other. A failure threshold that you set explicitly applies whatever the other endpoints do.
     OutlierDetection = "outlier_detection" {
         /// `observe` only reports outliers, in metrics and events, and ejects nothing.
-        mode: Sp<Mode> = "enforce";
+        mode: Sp<Mode> = "enforce" for tenants;
         /// Ejects an endpoint after this many attempts in a row end with 502, 503, 504 or no response. By default, this applies only if other endpoints do better.
-        consecutive_gateway_errors: Sp<Option<u32>> = "5" in (1, 1_000_000);
+        consecutive_gateway_errors: Sp<Option<u32>> = "5" in (1, 1_000_000) for tenants;
         /// Ejects an endpoint after this many failed connections, resets or timeouts in a row. By default, resets and timeouts count only if other endpoints do better.
-        consecutive_local_errors: Sp<Option<u32>> = "3" in (1, 1_000_000);
+        consecutive_local_errors: Sp<Option<u32>> = "3" in (1, 1_000_000) for tenants;
         /// Ejects an endpoint after this many failures of any kind in a row.
-        consecutive_5xx: Sp<Option<u32>> = "off" in (1, 1_000_000);
+        consecutive_5xx: Sp<Option<u32>> = "off" in (1, 1_000_000) for tenants;
         /// Ejects an endpoint when this percentage of its attempts in `window` has failed. Unless you set this or `min_requests` explicitly, it applies only if other endpoints do better.
-        failure_rate: Sp<Option<Percent>> = "50%";
+        failure_rate: Sp<Option<Percent>> = "50%" for tenants;
         /// Ejects an endpoint whose 90th percentile response time is more than this many times the median of the other endpoints.
-        latency_factor: Sp<Option<u32>> = "off" in (2, 1_000);
+        latency_factor: Sp<Option<u32>> = "off" in (2, 1_000) for tenants;
         /// The number of attempts that an endpoint must have in `window` before it is judged by a rate.
-        min_requests: Sp<u32> = "20" in (1, 1_000_000);
+        min_requests: Sp<u32> = "20" in (1, 1_000_000) for tenants;
         /// The period over which each endpoint's rates are measured.
-        window: Sp<Duration> = "30s" in (1, u32::MAX);
+        window: Sp<Duration> = "30s" in (1, u32::MAX) for tenants;
         /// How long an ejection lasts. An explicit value is multiplied by the number of consecutive ejections. By default, the time roughly doubles instead, and successful trial requests can end it early.
-        base_ejection_time: Sp<Duration> = "5s" in (1, u32::MAX);
+        base_ejection_time: Sp<Duration> = "5s" in (1, u32::MAX) for tenants;
         /// The upper limit on the length of an ejection.
-        max_ejection_time: Sp<Duration> = "300s" in (1, u32::MAX);
+        max_ejection_time: Sp<Duration> = "300s" in (1, u32::MAX) for tenants;
         /// The maximum percentage of endpoints that can be ejected at once, rounded down. Unless you set it explicitly, it always allows one ejection, and does not protect endpoints that fail every request.
-        max_ejection_percent: Sp<Percent> = "50%";
+        max_ejection_percent: Sp<Percent> = "50%" for tenants;
         /// Tests whether an ejected endpoint has recovered by sending it duplicates of GET requests, at most ten per second. Those requests are executed twice.
-        rehearsals: Sp<bool> = "false";
+        rehearsals: Sp<bool> = "false" for tenants;
     }
 }
 
@@ -394,9 +394,9 @@ object! {
     /// When too few endpoints are healthy, a cluster enters [panic mode](resilience.md#panic) and also uses the unhealthy ones, because some of them may still work.
     Panic = "panic" {
         /// Panic mode begins when the percentage of available endpoints is at or below this value. For writes to a leader, it begins only when none is available.
-        threshold: Sp<Percent> = "0%";
+        threshold: Sp<Percent> = "0%" for tenants;
         /// What happens in panic mode. `all` also sends requests to unhealthy and ejected endpoints. `reject` fails requests instead, and never uses such an endpoint as a last resort.
-        to: Sp<panic::To> = "all";
+        to: Sp<panic::To> = "all" for tenants;
     }
 }
 
@@ -404,15 +404,15 @@ object! {
     /// The proxy keeps its [connections to endpoints](resilience.md#connections-to-endpoints) open, and reuses them for later requests.
     ConnectionPool = "connection_pool" {
         /// The maximum number of connections to each endpoint, across all worker threads. When they are all busy, requests go to another endpoint or wait in the cluster's queue.
-        max_connections_per_endpoint: Sp<Option<u32>> = "off" in (1, 1_000_000);
+        max_connections_per_endpoint: Sp<Option<u32>> = "off" in (1, 1_000_000) for tenants;
         /// The number of idle connections to keep for each endpoint, across all worker threads. An explicit value is a strict limit.
-        max_idle_per_endpoint: Sp<u32> = "64" as "64, and more while the load needs them" in (0, 1_000_000);
+        max_idle_per_endpoint: Sp<u32> = "64" as "64, and more while the load needs them" in (0, 1_000_000) for tenants;
         /// How long an idle connection is kept. `auto` starts at 4 s, and then adapts to the endpoint's own keep-alive timeout.
-        idle_timeout: Sp<WordOr<Auto, Duration>> = "auto" in (1, u32::MAX);
+        idle_timeout: Sp<WordOr<Auto, Duration>> = "auto" in (1, u32::MAX) for tenants;
         /// Closes a connection to an endpoint after it has carried this many requests.
-        max_requests_per_connection: Sp<Option<u32>> = "off" as "off; 1000 for HTTP/2 negotiated by ALPN" in (1, u32::MAX);
+        max_requests_per_connection: Sp<Option<u32>> = "off" as "off; 1000 for HTTP/2 negotiated by ALPN" in (1, u32::MAX) for tenants;
         /// How long a connection may be silent before TCP keep-alive probes test whether it is still alive.
-        tcp_keepalive: Sp<Option<Duration>> = "30s" in (1, u32::MAX);
+        tcp_keepalive: Sp<Option<Duration>> = "30s" in (1, u32::MAX) for tenants;
         /// Sends regular PINGs on HTTP/2 connections, to detect those that have died silently.
         http2_keepalive: Sp<Option<Http2Keepalive>> = "off";
     }
@@ -432,13 +432,13 @@ object! {
     /// [Concurrency limits](resilience.md#concurrency-limits-and-queues) keep a service from getting more requests than it can handle at once. Excess requests wait in a queue. Each proxy applies the limits separately.
     ClusterLimits = "cluster.limits" {
         /// The maximum number of concurrent requests to the whole cluster.
-        max_in_flight: Sp<Option<u32>> = "off" in (1, u32::MAX);
+        max_in_flight: Sp<Option<u32>> = "off" in (1, u32::MAX) for tenants;
         /// The maximum number of concurrent requests to each endpoint.
-        max_in_flight_per_endpoint: Sp<Option<u32>> = "off" in (1, u32::MAX);
+        max_in_flight_per_endpoint: Sp<Option<u32>> = "off" in (1, u32::MAX) for tenants;
         /// The maximum number of requests that can wait in the queue. Further requests get 503.
-        max_queue: Sp<u32> = "1024" as "1024, and 65536 for the automatic overload protection" in (0, 1_000_000);
+        max_queue: Sp<u32> = "1024" as "1024, and 65536 for the automatic overload protection" in (0, 1_000_000) for tenants;
         /// How long a request may wait in the queue before it gets 503. Unless you set this explicitly, a slow operation may wait twice as long as it normally takes, no request waits for more than a quarter of its remaining time, and the queue is fair rather than in order of arrival.
-        queue_timeout: Sp<Duration> = "1s";
+        queue_timeout: Sp<Duration> = "1s" for tenants;
     }
 }
 
@@ -446,11 +446,11 @@ object! {
     /// An [adaptive limit on concurrent requests](resilience.md#adaptive-concurrency), which rises while responses are as fast as usual and falls when they slow down.
     AdaptiveConcurrency = "adaptive_concurrency" {
         /// `observe` only reports the limit in metrics. Set `enforce` to queue or reject the requests above it.
-        mode: Sp<Mode> = "observe";
+        mode: Sp<Mode> = "observe" for tenants;
         /// The lowest value to which the concurrency limit can fall.
-        min: Sp<u32> = "10" in (1, 1_000_000);
+        min: Sp<u32> = "10" in (1, 1_000_000) for tenants;
         /// The highest value to which the concurrency limit can rise.
-        max: Sp<u32> = "2000" in (1, 1_000_000);
+        max: Sp<u32> = "2000" in (1, 1_000_000) for tenants;
     }
 }
 
@@ -458,10 +458,10 @@ object! {
     /// The retry budget limits retries to a share of the traffic, so that a retry storm cannot overload a failing cluster.
     RetryBudget = "retry_budget" {
         /// The maximum number of retries, as a percentage of the requests in `window`.
-        percent: Sp<Percent> = "20%";
+        percent: Sp<Percent> = "20%" for tenants;
         /// The number of retries per second that are allowed however little traffic there is.
-        min_per_second: Sp<u32> = "3" in (0, 1_000_000);
+        min_per_second: Sp<u32> = "3" in (0, 1_000_000) for tenants;
         /// The period over which requests and retries are counted.
-        window: Sp<Duration> = "10s" in (1, u32::MAX);
+        window: Sp<Duration> = "10s" in (1, u32::MAX) for tenants;
     }
 }

@@ -33,9 +33,9 @@ object! {
     /// [Buffers request and response bodies](buffering.md) in the proxy, so that slow clients do not tie up the service's workers. Set it to `true` to use the defaults.
     Buffer = "buffer", short_true true {
         /// Receives the whole request body before an endpoint is chosen.
-        requests: Sp<bool> = "true";
+        requests: Sp<bool> = "true" for tenants;
         /// Reads the response as fast as the service sends it, even if the client is slower.
-        responses: Sp<bool> = "true";
+        responses: Sp<bool> = "true" for tenants;
     }
 }
 
@@ -43,13 +43,13 @@ object! {
     /// [Caches responses](cache.md) in memory, as their `Cache-Control` headers allow. Set it to `true` to use the defaults.
     Cache = "cache", short_true true {
         /// How long a response stays fresh if its headers do not say. It never overrides the [privacy rules](cache.md#what-is-never-shared).
-        ttl: Sp<Option<Duration>> = "off" in (1, u32::MAX);
+        ttl: Sp<Option<Duration>> = "off" in (1, u32::MAX) for tenants;
         /// How long an expired response may replace an error, unless it has its own `stale-if-error`. `auto` is one minute, and only while the service cannot be reached. `off` also ignores that directive.
-        stale_if_error: Sp<Option<WordOr<Auto, Duration>>> = "auto";
+        stale_if_error: Sp<Option<WordOr<Auto, Duration>>> = "auto" for tenants;
         /// How long an expired response is still served while it is refreshed in the background, unless it has its own `stale-while-revalidate`.
-        stale_while_revalidate: Sp<Duration> = "0s";
+        stale_while_revalidate: Sp<Duration> = "0s" for tenants;
         /// Responses with a larger body are passed on without being stored.
-        max_response_size: Sp<Size> = "4MiB";
+        max_response_size: Sp<Size> = "4MiB" for tenants;
     }
 }
 

@@ -2,7 +2,7 @@
 //!
 //! A [`Diagnostic`] has the exact position of the mistake, further positions if they matter, and at most one help and one
 //! note. [`Diagnostics`] collects them together with the texts to which they refer, so that lowering, semantic checks and
-//! `compile` all push into the same list and all mistakes are shown at once.
+//! `snapshot::compile` all push into the same list and all mistakes are shown at once.
 //!
 //! Invariant: a [`Span`] either refers to a text of [`SourceFiles`], or marks the value as a default.
 

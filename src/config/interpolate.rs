@@ -19,8 +19,9 @@ const MAX_FILLED: usize = 64 << 20;
 /// Number of problems in one value after which its rest is not read.
 const MAX_PROBLEMS: usize = 20;
 
-/// Like [`fill`], and also returns the parts that came from outside the file.
-pub(crate) fn fill_in_parts(
+/// Fills in a text, and also returns the parts that came from outside the file. Reports problems, and returns `None` if
+/// there are any.
+pub(crate) fn fill(
     text: &str,
     style: Style,
     span: Span,
@@ -122,8 +123,9 @@ fn value_of(inner: &str, span: Span, cx: &Cx<'_>) -> Result<String, (String, Adv
                 "name a smaller file".into(),
             )),
             Ok(bytes) => match text::decode(&bytes) {
-                Ok(text) => Ok(text::secret(&text).to_owned()),
-                Err(_) => Err((
+                // UTF-16 without a byte-order mark would otherwise become a wrong secret.
+                Ok(text) if !text.contains('\0') => Ok(text::secret(&text).to_owned()),
+                Ok(_) | Err(_) => Err((
                     format!("the file `{written}` is not text"),
                     "only UTF-8 text can be filled in".into(),
                 )),

@@ -86,6 +86,7 @@ pub(crate) fn blame(found: Diagnostics) -> Diagnostics {
                 let label = match meant {
                     Some(' ') => "replace it by an ordinary space".to_owned(),
                     Some(meant) => format!("replace it by {meant}"),
+                    None if c == '\0' => "delete it, or save the file as UTF-8".to_owned(),
                     None => "delete it".to_owned(),
                 };
                 causes.push(

@@ -100,23 +100,23 @@ object! {
     /// [Leader routing](leadership.md) finds out which member of a replicated service is the leader (primary), so that writes go there and reads can go to replicas. The proxy can probe the members, watch a *registry* such as etcd that records the leader, or combine several sources. An *epoch* is a number that grows with every leader change, and a *position* is one that grows with every write. As a shorthand, you can give just the value of `preset`.
     Leader = "leader", short preset {
         /// Built-in settings for a known system. `postgres`, `mysql`, `redis` and `sentinel` log in to the database. The others supply defaults for `http`, which you can override key by key.
-        preset: Option<Sp<Preset>> = none;
+        preset: Option<Sp<Preset>> = none for tenants;
         /// Probes each endpoint for its role over HTTP.
-        http: Option<Sp<LeaderHttp>> = none;
+        http: Option<Sp<LeaderHttp>> = none for tenants;
         /// Probes each endpoint for its role over gRPC instead of HTTP. With the `etcd` preset, `{}` is enough.
-        grpc: Option<Sp<LeaderGrpc>> = none;
+        grpc: Option<Sp<LeaderGrpc>> = none for tenants;
         /// The database user with which the proxy logs in to probe. With `patroni`, it lets the proxy read replication positions through SQL. An etcd with authentication needs a user with the `root` role.
-        user: Option<Sp<String>> = none;
+        user: Option<Sp<String>> = none for tenants;
         /// The password for `user`.
         password: Option<Sp<Secret>> = none;
         /// TLS settings for the proxy's own login to the database.
         tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "off; the cluster's where endpoints are Redis";
         /// The PostgreSQL database to which the proxy logs in to probe.
-        dbname: Option<Sp<String>> = none as "postgres";
+        dbname: Option<Sp<String>> = none as "postgres" for tenants;
         /// Treats each endpoint that has no `database` as an application whose database listens on this port of the same host.
-        database_port: Option<Sp<u32>> = none in (1, 65_535);
+        database_port: Option<Sp<u32>> = none in (1, 65_535) for tenants;
         /// The Redis Sentinels to query with the `sentinel` preset.
-        sentinel: Option<Sp<LeaderSentinel>> = none;
+        sentinel: Option<Sp<LeaderSentinel>> = none for tenants;
         /// Lets endpoints report their own role and epoch to `POST /v1/heartbeat` on the admin API. The cluster's `heartbeat.source` must be `push` or `any`.
         heartbeat: Option<Sp<bool>> = none;
         /// Treats the endpoint to which a DNS name resolves as the leader.
@@ -124,7 +124,7 @@ object! {
         /// Makes the proxies [elect a leader](elections.md) among the endpoints, with a lease of this duration. The lease is stored in `kubernetes_lease`, `etcd_key` or `redis_lease`, or otherwise in `fleet.raft`.
         elect: Option<Sp<Duration>> = none in (2000, 3_600_000);
         /// Reads the leader from a Kubernetes Lease, whose `holderIdentity` must match an endpoint's name or address.
-        kubernetes_lease: Option<Sp<LeaderLease>> = none;
+        kubernetes_lease: Option<Sp<LeaderLease>> = none for tenants;
         /// Reads the leader from the value of a key in etcd.
         etcd_key: Option<Sp<LeaderEtcdKey>> = none;
         /// Reads the leader from an expiring key in Redis. Redis can lose that key, so `strong` consistency is not available.
@@ -132,31 +132,31 @@ object! {
         /// Takes the roles from each endpoint's `role` setting instead of detecting them.
         fixed @ "static": Option<Sp<bool>> = none;
         /// Whether an acknowledged write always survives a failover (`quorum`) or can be lost (`async`). With `async`, a success from a leader that has meanwhile been replaced is not passed on to the client.
-        durability: Option<Sp<Durability>> = none as "by preset, else async";
+        durability: Option<Sp<Durability>> = none as "by preset, else async" for tenants;
         /// Query parameters or headers that are added to `strong` reads, to request a linearizable read from the leader.
-        strong_read: Option<Sp<StrongRead>> = none as "set by the `consul` and `rqlite` presets";
+        strong_read: Option<Sp<StrongRead>> = none as "set by the `consul` and `rqlite` presets" for tenants;
         /// Declares that the leader checks with a quorum before it reports its position, like a Raft read index. Any member that has reached that position can then serve `strong` reads.
-        position_is_confirmed: Sp<bool> = "false";
+        position_is_confirmed: Sp<bool> = "false" for tenants;
         /// Declares that the leader checks with a quorum for every read, which the proxy cannot verify. Except with etcd, `strong` consistency requires this, `strong_read` or `position_is_confirmed`.
-        assume_leader_linearizable: Sp<bool> = "false";
+        assume_leader_linearizable: Sp<bool> = "false" for tenants;
         /// How to recognise a "not the leader" response. It triggers an immediate probe, and the request is sent to the current leader.
-        from_responses: Option<Sp<FromResponses>> = none;
+        from_responses: Option<Sp<FromResponses>> = none for tenants;
         /// How often each endpoint is probed, with jitter. While no leader is known, the interval drops to 200 ms.
-        interval: Sp<Duration> = "1s" in (1, u32::MAX);
+        interval: Sp<Duration> = "1s" in (1, u32::MAX) for tenants;
         /// The time limit for a probe. A database that misses it is also tried on a second connection, and counts as unresponsive after four times this long.
-        timeout: Sp<Duration> = "500ms" in (1, u32::MAX);
+        timeout: Sp<Duration> = "500ms" in (1, u32::MAX) for tenants;
         /// How long a report that a member is the leader stays valid without being confirmed again.
-        max_age: Option<Sp<Duration>> = none as "5s; with patroni, 5s less than its `ttl`" in (1, u32::MAX);
+        max_age: Option<Sp<Duration>> = none as "5s; with patroni, 5s less than its `ttl`" in (1, u32::MAX) for tenants;
         /// Who gets writes if two members claim to be the leader (split brain), and [neither is excluded](databases.md#who-gets-the-writes). `highest_epoch` picks the higher epoch, and nobody in a tie. `keep_current` differs by keeping the current leader in a tie, and `reject_writes` picks nobody even beside an excluded member. A registry takes precedence over all three.
-        on_conflict: Sp<OnConflict> = "highest_epoch" as "highest_epoch; equal epochs: reject_writes";
+        on_conflict: Sp<OnConflict> = "highest_epoch" as "highest_epoch; equal epochs: reject_writes" for tenants;
         /// How long writes, and `leader` or `strong` reads, wait in the proxy while there is no usable leader. They then get 503 `no_leader` with `Retry-After`.
-        hold: Sp<Option<Hold>> = "10s";
+        hold: Sp<Option<Hold>> = "10s" for tenants;
         /// Protects the leader by limiting the percentage of replica reads that may fall back to it. Further reads wait for a replica, and then get 503 `behind`.
-        max_fallback_reads: Sp<Option<Percent>> = "off";
+        max_fallback_reads: Sp<Option<Percent>> = "off" for tenants;
         /// Whether writes that are still running on the former leader after a leader change may finish, or are aborted at once.
-        old_leader_requests: Sp<OldLeaderRequests> = "finish";
+        old_leader_requests: Sp<OldLeaderRequests> = "finish" for tenants;
         /// The header in which writes carry the current epoch, so that the service can reject those that were meant for a former leader (fencing).
-        epoch_header: Sp<Option<HeaderName>> = "x-bellwether-epoch";
+        epoch_header: Sp<Option<HeaderName>> = "x-bellwether-epoch" for tenants;
     }
 }
 
@@ -164,9 +164,9 @@ object! {
     /// What the proxy adds to a [`strong` read](leadership.md#strong-reads) to request a linearizable read from the leader.
     StrongRead = "leader.strong_read" {
         /// The query parameters to set on the read, such as `{ level: linearizable }`.
-        query: Option<Sp<Map<String>>> = none;
+        query: Option<Sp<Map<String>>> = none for tenants;
         /// The request headers to set on the read.
-        headers: Option<Sp<Map<String>>> = none;
+        headers: Option<Sp<Map<String>>> = none for tenants;
     }
 }
 
@@ -174,17 +174,17 @@ object! {
     /// During a [failover](leadership.md#failovers), the proxy holds writes until there is a new leader, instead of failing them. A request that exceeds one of these limits gets 503 `no_leader`. As a shorthand, you can give just the value of `max_wait`.
     Hold = "leader.hold", short max_wait {
         /// How long each request may wait for a leader. Unless you set this or `max_failover` explicitly, time in which a database primary is [merely stalled](leadership.md#when-the-primary-stalls) does not count.
-        max_wait: Sp<Duration> = "10s" as "10s; 1m with patroni";
+        max_wait: Sp<Duration> = "10s" as "10s; 1m with patroni" for tenants;
         /// The maximum number of requests that can wait for a leader.
-        max_requests: Sp<u32> = "1000" as "1000; 1000000 with `postgres.pool`" in (1, 1_000_000);
+        max_requests: Sp<u32> = "1000" as "1000; 1000000 with `postgres.pool`" in (1, 1_000_000) for tenants;
         /// The memory that the bodies of all waiting requests may use together.
         max_bytes: Sp<Size> = "16MiB";
         /// Requests with a larger body are rejected instead of held. By default, a body of any size can wait, because the proxy reads only its first 64 KiB in the meantime.
         max_body: Option<Sp<Size>> = none;
         /// Once a failover has lasted this long, requests fail instead of waiting.
-        max_failover: Sp<Option<Duration>> = "20s" as "20s; 1m with patroni; at least `max_wait`";
+        max_failover: Sp<Option<Duration>> = "20s" as "20s; 1m with patroni; at least `max_wait`" for tenants;
         /// Stops holding requests while the leader is flapping. Failovers that follow each other within this time form a series, and requests wait only for the first three. With `0s`, they wait for every failover.
-        min_between: Sp<Duration> = "0s";
+        min_between: Sp<Duration> = "0s" for tenants;
     }
 }
 
@@ -192,43 +192,43 @@ object! {
     /// An HTTP probe that [queries each endpoint's role](leadership.md#what-the-service-must-provide). To say where a value is in the response, give a JSON pointer such as `/epoch`, or `header:NAME`. If you list several, the first one that is present is used.
     LeaderHttp = "leader.http" {
         /// The port to probe, if it differs from the one that serves traffic.
-        port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535);
+        port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535) for tenants;
         /// The path at which each member reports its state.
-        path: Option<Sp<String>> = none as "required without a preset";
+        path: Option<Sp<String>> = none as "required without a preset" for tenants;
         /// The HTTP method of the probe.
-        method: Sp<Method> = "GET";
+        method: Sp<Method> = "GET" for tenants;
         /// The request body of the probe.
-        body: Option<Sp<String>> = none;
+        body: Option<Sp<String>> = none for tenants;
         /// Headers to send with the probe.
-        headers: Option<Sp<Map<String>>> = none;
+        headers: Option<Sp<Map<String>>> = none for tenants;
         /// TLS settings for the probe.
         tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "cluster's";
         /// A member is the leader if its response meets all of these conditions.
-        leader_when: Option<Sp<Many<Condition>>> = none as "{status: \"200-299\"}";
+        leader_when: Option<Sp<Many<Condition>>> = none as "{status: \"200-299\"}" for tenants;
         /// A member that is not the leader is a replica if its response meets all of these conditions.
-        replica_when: Option<Sp<Many<Condition>>> = none as "answered, 2xx, and not leader";
+        replica_when: Option<Sp<Many<Condition>>> = none as "answered, 2xx, and not leader" for tenants;
         /// A replica whose response meets any of these conditions gets no reads, but still counts for `ack`.
-        reserved_when: Option<Sp<Many<Condition>>> = none;
+        reserved_when: Option<Sp<Many<Condition>>> = none for tenants;
         /// Applies to a response that shows neither a leader nor a replica. If it meets any of these conditions, the member has stepped down. Otherwise the response is ignored.
-        idle_when: Option<Sp<Many<Condition>>> = none as "the answer has the values that `leader_when` reads";
+        idle_when: Option<Sp<Many<Condition>>> = none as "the answer has the values that `leader_when` reads" for tenants;
         /// Where the response has the epoch, a number that grows with every election, such as a Raft term. It is trusted only from members that claim to be the leader.
-        epoch: Option<Sp<Many<Pointer>>> = none;
+        epoch: Option<Sp<Many<Pointer>>> = none for tenants;
         /// Where the response has the ID of the replicated cluster. A member that reports a different ID is ignored.
-        cluster_id: Option<Sp<Many<Pointer>>> = none;
+        cluster_id: Option<Sp<Many<Pointer>>> = none for tenants;
         /// A condition that shows that the response is up to date. A claim to be the leader counts only if it is met.
-        fresh_when: Option<Sp<Condition>> = none;
+        fresh_when: Option<Sp<Condition>> = none for tenants;
         /// Where the response has the replication position, a number that grows with every write.
-        position: Option<Sp<Many<Pointer>>> = none;
+        position: Option<Sp<Many<Pointer>>> = none for tenants;
         /// A replica's position counts only if the response meets this condition. Use it for systems that report a position before its data can be read.
-        settled_when: Option<Sp<Condition>> = none;
+        settled_when: Option<Sp<Condition>> = none for tenants;
         /// Where the response has the ID of the data's history, which changes when a replica is promoted. It is for systems in which a failover can lose writes.
-        timeline: Option<Sp<Many<Pointer>>> = none;
+        timeline: Option<Sp<Many<Pointer>>> = none for tenants;
         /// Where the response has the replication lag in milliseconds, for systems that report no position.
-        lag_ms: Option<Sp<Many<Pointer>>> = none;
+        lag_ms: Option<Sp<Many<Pointer>>> = none for tenants;
         /// Where the response has the Unix time, in seconds, at which the member last heard from its own registry. It is compared with the `Date` header, and `max_age` counts from that time.
-        last_contact: Option<Sp<Many<Pointer>>> = none;
+        last_contact: Option<Sp<Many<Pointer>>> = none for tenants;
         /// Ignores `last_contact` if the response meets any of these conditions, which show that the leader is deliberately running without its registry.
-        alone_when: Option<Sp<Many<Condition>>> = none;
+        alone_when: Option<Sp<Many<Condition>>> = none for tenants;
     }
 }
 
@@ -236,37 +236,37 @@ object! {
     /// A gRPC probe that queries each endpoint's role. Set either `health` or `method`. The proxy does not have your schema, so pointers into the response use field numbers: `/1/3` is field 3 of the message in field 1.
     LeaderGrpc = "leader.grpc" {
         /// The port to probe, if it differs from the one that serves traffic.
-        port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535);
+        port: Option<Sp<u32>> = none as "endpoint's" in (1, 65_535) for tenants;
         /// A service name to check with the gRPC health protocol. An endpoint that reports SERVING is the leader, and one that reports NOT_SERVING is a replica.
-        health: Option<Sp<String>> = none;
+        health: Option<Sp<String>> = none for tenants;
         /// A unary gRPC method to call instead of the health check, as `package.Service/Method`.
-        method: Option<Sp<GrpcMethod>> = none;
+        method: Option<Sp<GrpcMethod>> = none for tenants;
         /// The serialised request message for `method`, in base64.
-        request: Option<Sp<String>> = none as "empty";
+        request: Option<Sp<String>> = none as "empty" for tenants;
         /// TLS settings for the probe.
         tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "cluster's";
         /// A member is the leader if its response meets all of these conditions.
-        leader_when: Option<Sp<Many<Condition>>> = none as "the call succeeds";
+        leader_when: Option<Sp<Many<Condition>>> = none as "the call succeeds" for tenants;
         /// A member that is not the leader is a replica if its response meets all of these conditions.
-        replica_when: Option<Sp<Many<Condition>>> = none as "answered, and not leader";
+        replica_when: Option<Sp<Many<Condition>>> = none as "answered, and not leader" for tenants;
         /// A replica whose response meets any of these conditions gets no reads, but still counts for `ack`.
-        reserved_when: Option<Sp<Many<Condition>>> = none;
+        reserved_when: Option<Sp<Many<Condition>>> = none for tenants;
         /// Applies to a response that shows neither a leader nor a replica. If it meets any of these conditions, the member has stepped down. Otherwise the response is ignored.
-        idle_when: Option<Sp<Many<Condition>>> = none;
+        idle_when: Option<Sp<Many<Condition>>> = none for tenants;
         /// Where the response has the epoch, a number that grows with every election, such as a Raft term. It is trusted only from members that claim to be the leader.
-        epoch: Option<Sp<Many<Pointer>>> = none;
+        epoch: Option<Sp<Many<Pointer>>> = none for tenants;
         /// Where the response has the ID of the replicated cluster. A member that reports a different ID is ignored.
-        cluster_id: Option<Sp<Many<Pointer>>> = none;
+        cluster_id: Option<Sp<Many<Pointer>>> = none for tenants;
         /// A condition that shows that the response is up to date. A claim to be the leader counts only if it is met.
-        fresh_when: Option<Sp<Condition>> = none;
+        fresh_when: Option<Sp<Condition>> = none for tenants;
         /// Where the response has the replication position, a number that grows with every write.
-        position: Option<Sp<Many<Pointer>>> = none;
+        position: Option<Sp<Many<Pointer>>> = none for tenants;
         /// A replica's position counts only if the response meets this condition. Use it for systems that report a position before its data can be read.
-        settled_when: Option<Sp<Condition>> = none;
+        settled_when: Option<Sp<Condition>> = none for tenants;
         /// Where the response has the ID of the data's history, which changes when a replica is promoted. It is for systems in which a failover can lose writes.
-        timeline: Option<Sp<Many<Pointer>>> = none;
+        timeline: Option<Sp<Many<Pointer>>> = none for tenants;
         /// Where the response has the replication lag in milliseconds, for systems that report no position.
-        lag_ms: Option<Sp<Many<Pointer>>> = none;
+        lag_ms: Option<Sp<Many<Pointer>>> = none for tenants;
     }
 }
 
@@ -274,23 +274,23 @@ object! {
     /// A condition on the response to a leader probe, such as `{ json: /role, equals: leader }`. It tests the status, or a value that you select with `json` or `header`.
     Condition = "condition" {
         /// The response must have one of these HTTP statuses.
-        status: Option<Sp<Many<StatusRange>>> = none;
+        status: Option<Sp<Many<StatusRange>>> = none for tenants;
         /// A JSON pointer that selects the value to test. Without a comparison such as `equals`, the value must be present and not null, false, 0 or empty.
-        json: Option<Sp<Pointer>> = none;
+        json: Option<Sp<Pointer>> = none for tenants;
         /// The selected value must equal this one.
-        equals: Option<Sp<AnyValue>> = none;
+        equals: Option<Sp<AnyValue>> = none for tenants;
         /// The selected value must be one of these.
-        one_of @ "in": Option<Sp<List<AnyValue>>> = none;
+        one_of @ "in": Option<Sp<List<AnyValue>>> = none for tenants;
         /// The whole selected value must match this regex.
         matches: Option<Sp<RegexText>> = none;
         /// The selected value must equal the field at this pointer in the same response.
-        equals_json: Option<Sp<Pointer>> = none;
+        equals_json: Option<Sp<Pointer>> = none for tenants;
         /// The selected value must be the host of the endpoint that was probed. Ports are ignored.
-        equals_self: Option<Sp<bool>> = none;
+        equals_self: Option<Sp<bool>> = none for tenants;
         /// The selected value must be missing, null, false, 0 or empty.
-        is_unset: Option<Sp<bool>> = none;
+        is_unset: Option<Sp<bool>> = none for tenants;
         /// Selects a response header to test with `equals`, `in` or `matches`.
-        header: Option<Sp<HeaderName>> = none;
+        header: Option<Sp<HeaderName>> = none for tenants;
     }
 }
 
@@ -302,9 +302,9 @@ object! {
         /// The name of a cluster whose endpoints are the Sentinels, as an alternative to `addresses`.
         cluster: Option<Sp<String>> = none;
         /// The name under which the Sentinels monitor the primary, such as `mymaster`.
-        name: Sp<String> = req;
+        name: Sp<String> = req for tenants;
         /// The user with which the proxy logs in to the Sentinels. It requires `password`.
-        user: Option<Sp<String>> = none;
+        user: Option<Sp<String>> = none for tenants;
         /// The password for the Sentinels. It is sent only to those that require one.
         password: Option<Sp<Secret>> = none as "user and password of `leader`";
         /// TLS settings for connections to the Sentinels.
@@ -324,7 +324,7 @@ object! {
     /// A Kubernetes Lease whose holder is the cluster's leader.
     LeaderLease = "leader.lease" {
         /// The name of the Lease.
-        name: Sp<String> = req;
+        name: Sp<String> = req for tenants;
         /// The namespace of the Lease.
         namespace: Option<Sp<String>> = none as "the proxy's own";
         /// The URL of the Kubernetes API server.
@@ -382,25 +382,25 @@ object! {
     /// Defines the responses with which a member [refuses a request](leadership.md#responses-that-refuse-a-request) because it is not the leader. Such a refusal proves that the request was not executed, so the proxy sends it to the current leader, even if it is a write.
     FromResponses = "leader.from_responses" {
         /// Treats a redirect to another member of the cluster as a refusal. Other redirects are passed on to the client.
-        redirect: Sp<bool> = "true";
+        redirect: Sp<bool> = "true" for tenants;
         /// The statuses with which a member redirects requests to the leader.
-        redirect_status: Option<Sp<Many<StatusRange>>> = none as "307, 308; `rqlite`: 301 too";
+        redirect_status: Option<Sp<Many<StatusRange>>> = none as "307, 308; `rqlite`: 301 too" for tenants;
         /// The response header in which a member names the current leader.
-        header: Option<Sp<HeaderName>> = none;
+        header: Option<Sp<HeaderName>> = none for tenants;
         /// The HTTP statuses that mean "not the leader".
-        not_leader_status: Sp<Many<StatusRange>> = "[421]" as "421; `etcd`: none";
+        not_leader_status: Sp<Many<StatusRange>> = "[421]" as "421; `etcd`: none" for tenants;
         /// The gRPC statuses that mean "not the leader", such as `failed_precondition`. If you also set `grpc_contains`, both must match.
-        grpc_status: Option<Sp<Many<GrpcStatus>>> = none;
+        grpc_status: Option<Sp<Many<GrpcStatus>>> = none for tenants;
         /// A failed gRPC call is a refusal if its message or details contain one of these texts.
-        grpc_contains: Option<Sp<Many<String>>> = none as "set by the `etcd` preset";
+        grpc_contains: Option<Sp<Many<String>>> = none as "set by the `etcd` preset" for tenants;
         /// A response with any status is a refusal if its body contains one of these texts. It must have a `Content-Length` of at most 4 KiB, although a 5xx may omit that header. Choose texts that clients cannot get into a response, or a write could run twice.
-        body_contains: Option<Sp<Many<String>>> = none as "set by the `webdis` preset";
+        body_contains: Option<Sp<Many<String>>> = none as "set by the `webdis` preset" for tenants;
         /// Works like `body_contains`, but only for responses with a 5xx status.
-        error_contains: Option<Sp<Many<String>>> = none as "set by the `etcd` and `vault` presets";
+        error_contains: Option<Sp<Many<String>>> = none as "set by the `etcd` and `vault` presets" for tenants;
         /// The statuses with which a replica shows that it cannot serve a read, for example because it lags. The read is then repeated on the leader.
-        behind_status: Option<Sp<Many<StatusRange>>> = none as "500-599 where endpoints name a `database`; `vault`: 412";
+        behind_status: Option<Sp<Many<StatusRange>>> = none as "500-599 where endpoints name a `database`; `vault`: 412" for tenants;
         /// Treats a response with a `fly-replay` header as a refusal, unless the header names another app.
-        fly_replay: Sp<bool> = "true";
+        fly_replay: Sp<bool> = "true" for tenants;
     }
 }
 

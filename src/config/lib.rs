@@ -6,7 +6,7 @@
 //! The same tables generate the JSON Schema, the reference,
 //! and the output of `config show`.
 //!
-//! `compile` reads a [`Document`] and adds its problems to the same [`diagnostic::Diagnostics`].
+//! `snapshot::compile` reads a [`Document`] and adds its problems to the same [`diagnostic::Diagnostics`].
 //!
 //! Invariant: nothing here opens a socket; only files that the configuration names are read.
 
@@ -62,7 +62,7 @@ pub mod yaml;
 
 pub use diagnostic::{Diagnostic, Diagnostics, Severity, Span};
 pub use effective::Effective;
-pub use read::{ConfigReader, read, read_bytes};
+pub use read::{ConfigReader, read_bytes};
 pub use secrets::Mask;
 pub use suggestion::{Advice, Cause, Suggestion};
 pub use table::{List, Many, Map, Sp};

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_consistency::group::CapPreference;
-pub use bellwether_consistency::group::consistency::OnStale;
+pub use bellwether_consistency::group::consistency::{OnStale, ReadFrom};
 pub use bellwether_core::Mode;
 pub use bellwether_core::shed::Priority;
 use bellwether_core::turn;
@@ -68,8 +68,7 @@ words! {
     for CapPreference: "mode", "modes" { Cp = "cp", Ap = "ap" }
 }
 words! {
-    /// Endpoints that serve reads.
-    ReadFrom: "choice", "choices" {
+    for ReadFrom: "choice", "choices" {
         ReplicaPreferred = "replica_preferred", Replica = "replica", LeaderPreferred = "leader_preferred", Any = "any",
     }
 }
@@ -97,55 +96,55 @@ object! {
     /// These settings control how a route handles its requests. You can put them directly on a route, in a named entry of `policies`, or in `defaults.route`.
     Policy = "policy" {
         /// How long the service has from the end of the request to its response headers, including retries. It also limits how long the service may stop reading an upload. `auto` is 60 s, with no limit for gRPC. With `leader: consul`, it is off by default.
-        timeout: Sp<Option<WordOr<Auto, Duration>>> = "auto" in (1, u32::MAX);
+        timeout: Sp<Option<WordOr<Auto, Duration>>> = "auto" in (1, u32::MAX) for tenants;
         /// How long a response that has begun may go without data in either direction. `auto` is 5 minutes, or 1 hour for streams, gRPC and upgrades such as WebSocket.
-        idle_timeout: Sp<Option<WordOr<Auto, Duration>>> = "auto" in (1, u32::MAX);
+        idle_timeout: Sp<Option<WordOr<Auto, Duration>>> = "auto" in (1, u32::MAX) for tenants;
         /// The time limit for the whole exchange, including the upload and the response body.
-        max_duration: Sp<Option<Duration>> = "off" in (1, u32::MAX);
+        max_duration: Sp<Option<Duration>> = "off" in (1, u32::MAX) for tenants;
         /// Retries failed requests, on another endpoint if there is one. A number sets the maximum number of retries.
-        retry: Sp<Option<Arc<Retry>>> = "1";
+        retry: Sp<Option<Arc<Retry>>> = "1" for tenants;
         /// Rejects requests immediately with 503 while the service is down, instead of sending it more.
-        circuit_breaker: Sp<Option<Arc<CircuitBreaker>>> = "{}" as "on";
+        circuit_breaker: Sp<Option<Arc<CircuitBreaker>>> = "{}" as "on" for tenants;
         /// Restricts access by IP address, client certificate, password, authentication service or JWT. If you give a list, a request has to satisfy any one entry.
-        allow: Sp<AllowList<AllowEntry>> = "off";
+        allow: Sp<AllowList<AllowEntry>> = "off" for tenants;
         /// Lets web pages on other origins call the route (CORS). A single value is the origin to allow.
-        cors: Sp<Option<Arc<Cors>>> = "off";
+        cors: Sp<Option<Arc<Cors>>> = "off" for tenants;
         /// Compresses responses with gzip or zstd.
-        compression: Sp<Option<Arc<Compression>>> = "off";
+        compression: Sp<Option<Arc<Compression>>> = "off" for tenants;
         /// Buffers requests and responses, so that slow clients do not tie up the service's workers.
-        buffer: Sp<Option<Arc<super::content::Buffer>>> = "off";
+        buffer: Sp<Option<Arc<super::content::Buffer>>> = "off" for tenants;
         /// Whether the route's requests are written to the access log.
         access_log: Sp<bool> = "true";
         /// Sets, adds or removes request headers. Inherited edits still apply, unless you set this to `off`.
-        request_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
+        request_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none for tenants;
         /// Sets, adds or removes response headers. Inherited edits still apply, unless you set this to `off`.
-        response_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none;
+        response_headers: Option<Sp<Option<Arc<HeaderEdits>>>> = none for tenants;
         /// Translates gRPC-Web calls from browsers into ordinary gRPC.
-        grpc_web: Sp<bool> = "false";
+        grpc_web: Sp<bool> = "false" for tenants;
         /// The maximum size of a request body. Larger requests get 413.
-        max_body_size: Option<Sp<Option<Size>>> = none as "that of the listener";
+        max_body_size: Option<Sp<Option<Size>>> = none as "that of the listener" for tenants;
         /// Limits the request rate, for the whole route or for each client. A request must pass every limit in a list.
-        rate_limit: Sp<Option<Many<RateLimit>>> = "off";
+        rate_limit: Sp<Option<Many<RateLimit>>> = "off" for tenants;
         /// Reduces tail latency by also sending a slow request to another endpoint, and using the first successful response.
-        hedge: Sp<Option<Arc<Hedge>>> = "off";
+        hedge: Sp<Option<Arc<Hedge>>> = "off" for tenants;
         /// A backup cluster or a fixed response for requests that the route's own cluster cannot serve.
-        fallback: Sp<Option<Arc<Fallback>>> = "off";
+        fallback: Sp<Option<Arc<Fallback>>> = "off" for tenants;
         /// Injects delays and errors, to test how clients cope with them.
-        fault: Sp<Option<Arc<Fault>>> = "off";
+        fault: Sp<Option<Arc<Fault>>> = "off" for tenants;
         /// How reads are told from writes, so that writes reach the leader. By default, the HTTP method decides.
-        operation: Sp<Arc<Operation>> = "auto";
+        operation: Sp<Arc<Operation>> = "auto" for tenants;
         /// How fresh the data of a read must be, if the cluster has a `leader`. For a cluster with `replicate.versions`, the default is `strong`.
-        consistency: Sp<Arc<Consistency>> = "eventual";
+        consistency: Sp<Arc<Consistency>> = "eventual" for tenants;
         /// Delays the response to a write until this many replicas have the write too. With `off`, the client waits only for the leader, or for a majority of the endpoints in a cluster with `replicate`.
-        ack: Sp<Option<Ack>> = "off";
+        ack: Sp<Option<Ack>> = "off" for tenants;
         /// How important the route's requests are. In an overload, lower priorities are shed first.
-        priority: Sp<Priority> = "normal";
+        priority: Sp<Priority> = "normal" for tenants;
         /// The maximum number of concurrent requests on the route. Further requests get 503 without being queued.
-        max_in_flight: Sp<Option<u32>> = "off" in (1, u32::MAX);
+        max_in_flight: Sp<Option<u32>> = "off" in (1, u32::MAX) for tenants;
         /// Which responses count as failures for circuit breakers and outlier detection.
-        failure_when: Sp<Arc<FailureWhen>> = "{}";
+        failure_when: Sp<Arc<FailureWhen>> = "{}" for tenants;
         /// Keeps responses in memory, and serves them to other clients for as long as their headers allow.
-        cache: Sp<Option<Arc<super::content::Cache>>> = "off";
+        cache: Sp<Option<Arc<super::content::Cache>>> = "off" for tenants;
     }
 }
 
@@ -170,11 +169,11 @@ object! {
     /// Defines which of a service's responses count as failures for circuit breakers and outlier detection.
     FailureWhen = "failure_when" {
         /// The HTTP statuses that count as failures. If you set this explicitly, no other status can get an endpoint ejected.
-        status: Sp<Many<StatusRange>> = "[500, 502-504]";
+        status: Sp<Many<StatusRange>> = "[500, 502-504]" for tenants;
         /// The gRPC statuses that count as failures, including those that arrive in trailers.
-        grpc_status: Sp<Many<GrpcStatus>> = "[unknown, deadline_exceeded, internal, unavailable, data_loss]";
+        grpc_status: Sp<Many<GrpcStatus>> = "[unknown, deadline_exceeded, internal, unavailable, data_loss]" for tenants;
         /// A successful response that takes longer than this is counted as slow. It is not a failure.
-        slower_than: Sp<Option<Duration>> = "off" in (1, u32::MAX);
+        slower_than: Sp<Option<Duration>> = "off" in (1, u32::MAX) for tenants;
     }
 }
 
@@ -182,19 +181,19 @@ object! {
     /// [Retries](resilience.md#retries) hide a failure from the client by sending the request again, to another endpoint if there is one. As a shorthand, you can give just the value of `num_retries`.
     Retry = "retry", short num_retries {
         /// The maximum number of attempts after the first. Attempts that fail to connect do not count.
-        num_retries: Sp<u32> = "1" in (0, 10);
+        num_retries: Sp<u32> = "1" in (0, 10) for tenants;
         /// The failures to retry. You can also list `per_try_timeout`, `5xx`, `not_leader`, an HTTP status, or a gRPC status such as `grpc:unavailable`. `5xx`, `gateway_error` and `reset` each include failed connections, resets and an explicit `per_try_timeout`. By default, any other failure is also retried if its endpoint has failed recently and another has not.
-        retry_on: Sp<Many<RetryCause>> = "[connect_failure, refused_stream, reset, gateway_error]";
+        retry_on: Sp<Many<RetryCause>> = "[connect_failure, refused_stream, reset, gateway_error]" for tenants;
         /// The methods that may be retried: `idempotent`, `all` or a list. A request that reached no endpoint is retried whatever its method. With a `leader`, only reads are retried by default, because a repeated PUT could overwrite another client's write.
-        methods: Sp<Many<MethodSet>> = "[idempotent]" as "idempotent; reads only if the cluster has a `leader`";
+        methods: Sp<Many<MethodSet>> = "[idempotent]" as "idempotent; reads only if the cluster has a `leader`" for tenants;
         /// A request that has this header is treated as idempotent, whatever its method.
-        idempotency_key_header: Sp<HeaderName> = "idempotency-key" as "Idempotency-Key";
+        idempotency_key_header: Sp<HeaderName> = "idempotency-key" as "Idempotency-Key" for tenants;
         /// The time limit for each attempt. If `retry_on` includes `per_try_timeout`, `auto` divides the remaining time evenly among the remaining attempts.
-        per_try_timeout: Sp<Option<WordOr<Auto, Duration>>> = "auto" in (1, u32::MAX);
+        per_try_timeout: Sp<Option<WordOr<Auto, Duration>>> = "auto" in (1, u32::MAX) for tenants;
         /// How long to wait before each retry.
-        backoff: Sp<Backoff> = "{}";
+        backoff: Sp<Backoff> = "{}" for tenants;
         /// The longest `Retry-After` that the proxy waits for before retrying. After a 503, it tries another endpoint at once if there is one.
-        retry_after_max: Sp<Duration> = "1s";
+        retry_after_max: Sp<Duration> = "1s" for tenants;
         /// The largest request body that is kept so that it can be sent again in a retry.
         max_body_size: Sp<Size> = "64KiB";
     }
@@ -204,11 +203,11 @@ object! {
     /// Exponential backoff with full jitter. Before each retry, the proxy waits for `min` plus a random time.
     Backoff = "backoff" {
         /// A fixed wait before every retry, to which the random wait is added.
-        min: Sp<Duration> = "0s" in (0, 3_600_000);
+        min: Sp<Duration> = "0s" in (0, 3_600_000) for tenants;
         /// The upper bound of the random wait before the first retry, which doubles with each further retry. Unless you set this explicitly, the first retry is immediate.
-        base: Sp<Duration> = "25ms";
+        base: Sp<Duration> = "25ms" for tenants;
         /// The cap on the random wait. If you set `base`, the default is ten times that.
-        max: Sp<Duration> = "250ms";
+        max: Sp<Duration> = "250ms" for tenants;
     }
 }
 
@@ -216,33 +215,33 @@ object! {
     /// A [circuit breaker](resilience.md#circuit-breakers) opens when a service keeps failing, and then rejects requests with 503. After a while it becomes half-open, and lets a few requests through as probes to see whether it can close. By default, it opens only if all requests fail.
     CircuitBreaker = "circuit_breaker" {
         /// `observe` only reports what the breaker would do, in metrics and events, and rejects nothing.
-        mode: Sp<Mode> = "enforce";
+        mode: Sp<Mode> = "enforce" for tenants;
         /// Whether there is one breaker for each route, cluster, endpoint, or pair of route and endpoint. The last two are called per-endpoint breakers. With a `leader`, reads and writes have separate breakers.
-        scope: Sp<BreakerScope> = "route";
+        scope: Sp<BreakerScope> = "route" for tenants;
         /// Opens the breaker when all requests, and at least ten, have failed for this long. It is off by default if you set `failure_rate` or `consecutive_failures`, and for per-endpoint breakers.
-        outage: Sp<Option<Duration>> = "2s" in (1, u32::MAX);
+        outage: Sp<Option<Duration>> = "2s" in (1, u32::MAX) for tenants;
         /// Opens the breaker when this percentage of the requests in `window` has failed. The default becomes 50% if you set `min_requests` or `window`, and for a per-endpoint breaker with no explicit threshold.
-        failure_rate: Sp<Option<Percent>> = "off";
+        failure_rate: Sp<Option<Percent>> = "off" for tenants;
         /// Opens the breaker when this percentage of the requests in `window` is slow. It requires `slow_call_duration`.
-        slow_call_rate: Sp<Option<Percent>> = "off";
+        slow_call_rate: Sp<Option<Percent>> = "off" for tenants;
         /// A request that takes longer than this counts as slow for `slow_call_rate`.
-        slow_call_duration: Sp<Option<Duration>> = "off" in (1, u32::MAX);
+        slow_call_duration: Sp<Option<Duration>> = "off" in (1, u32::MAX) for tenants;
         /// Opens the breaker after this many failures in a row. The default is 5 for a per-endpoint breaker with no explicit threshold.
-        consecutive_failures: Sp<Option<u32>> = "off" in (1, 1_000_000);
+        consecutive_failures: Sp<Option<u32>> = "off" in (1, 1_000_000) for tenants;
         /// The period over which `failure_rate` and `slow_call_rate` are measured.
-        window: Sp<Duration> = "10s" in (1, u32::MAX);
+        window: Sp<Duration> = "10s" in (1, u32::MAX) for tenants;
         /// The number of requests that `window` must contain before a rate can open the breaker.
-        min_requests: Sp<u32> = "20" in (1, 1_000_000);
+        min_requests: Sp<u32> = "20" in (1, 1_000_000) for tenants;
         /// How long the breaker stays open before it lets a probe through. Unless you set this explicitly, the default breaker probes every 150 to 200 ms early in an outage, and a per-endpoint breaker waits 5 s.
-        open_duration: Sp<Duration> = "1s" in (1, u32::MAX);
+        open_duration: Sp<Duration> = "1s" in (1, u32::MAX) for tenants;
         /// If this is longer than `open_duration`, the open time doubles whenever the breaker reopens, up to this limit. The default is 60 s for a per-endpoint breaker without an explicit `open_duration`.
-        max_open_duration: Sp<Duration> = "1s" as "as `open_duration`" in (1, u32::MAX);
+        max_open_duration: Sp<Duration> = "1s" as "as `open_duration`" in (1, u32::MAX) for tenants;
         /// The number of probes that decide whether the breaker closes. One failure reopens it, unless `failure_rate` tolerates more. The default is 3 if you set a threshold other than `outage`.
-        half_open_requests: Sp<u32> = "1" in (1, 1_000);
+        half_open_requests: Sp<u32> = "1" in (1, 1_000) for tenants;
         /// The maximum number of concurrent probes. A probe stops counting once it has gone unanswered for `open_duration`.
-        half_open_max_in_flight: Sp<u32> = "1" in (1, 1_000);
+        half_open_max_in_flight: Sp<u32> = "1" in (1, 1_000) for tenants;
         /// The time over which traffic is gradually restored after the probes have succeeded. Per-endpoint breakers use the cluster's `slow_start` instead.
-        ramp: Sp<Option<Duration>> = "off";
+        ramp: Sp<Option<Duration>> = "off" for tenants;
     }
 }
 
@@ -250,17 +249,17 @@ object! {
     /// A [rate limit](edge.md#rate-limits) keeps clients from sending more requests than the service can handle, or more than their fair share.
     RateLimit = "rate_limit" {
         /// The sustained request rate to allow, such as `100/s`.
-        rate: Sp<RateText> = req;
+        rate: Sp<RateText> = req for tenants;
         /// How many requests may arrive at once before `rate` applies.
-        burst: Option<Sp<u32>> = none as "one second's worth" in (1, u32::MAX);
+        burst: Option<Sp<u32>> = none as "one second's worth" in (1, u32::MAX) for tenants;
         /// What requests are counted by, such as `client_ip` or `header:x-tenant`. Each value gets its own allowance. By default, all clients of the route share one.
-        key: Sp<Many<HashKey>> = "[route]" as "route";
+        key: Sp<Many<HashKey>> = "[route]" as "route" for tenants;
         /// With `local`, each proxy counts on its own. With `fleet`, the proxies share one count, which requires `fleet.redis`.
         scope: Sp<RateScope> = "local";
         /// `observe` counts the excess requests in metrics, but still serves them.
-        mode: Sp<Mode> = "enforce";
+        mode: Sp<Mode> = "enforce" for tenants;
         /// The HTTP status for requests that exceed the limit.
-        status: Sp<u32> = "429" in (400, 599);
+        status: Sp<u32> = "429" in (400, 599) for tenants;
         /// The maximum number of different `key` values that are tracked at a time.
         max_keys: Sp<u32> = "10000" in (1, 10_000_000);
     }
@@ -270,13 +269,13 @@ object! {
     /// [Hedging](resilience.md#hedging) reduces tail latency by also sending a slow request to another endpoint. The client gets the first successful response.
     Hedge = "hedge" {
         /// How long to wait for a response before sending the extra request, as a duration or as a percentile of recent response times.
-        delay: Sp<WordOr<Quantile, Duration>> = "p95";
+        delay: Sp<WordOr<Quantile, Duration>> = "p95" for tenants;
         /// The maximum number of extra attempts for one request.
-        max_extra: Sp<u32> = "1" in (1, 3);
+        max_extra: Sp<u32> = "1" in (1, 3) for tenants;
         /// The maximum percentage of requests that are hedged, which limits the extra load.
-        budget: Sp<Percent> = "5%";
+        budget: Sp<Percent> = "5%" for tenants;
         /// The methods that may be hedged. Such a request can be executed more than once.
-        methods: Sp<Many<MethodSet>> = "[GET, HEAD]";
+        methods: Sp<Many<MethodSet>> = "[GET, HEAD]" for tenants;
     }
 }
 
@@ -284,13 +283,13 @@ object! {
     /// A [fallback](resilience.md#fallbacks) answers requests that the route's own cluster cannot serve, from a backup cluster or with a fixed response such as an [error page](edge.md#error-pages).
     Fallback = "fallback" {
         /// The [failures](resilience.md#fallbacks) that trigger the fallback. `proxy_error` covers the proxy's own 5xx errors, but no response from the service. You can also list statuses, such as `404` or `5xx`, to replace those responses with `direct_response` as an error page.
-        when: Sp<Many<StatusOr<FallbackWhen>>> = "[breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted]" as "breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted";
+        when: Sp<Many<StatusOr<FallbackWhen>>> = "[breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted]" as "breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted" for tenants;
         /// Which clients get the error page for a status in `when`. `browsers` means those whose `Accept` header names `text/html`.
         clients: Sp<PageClients> = "browsers";
         /// The backup cluster that receives the request. Set either this or `direct_response`.
         cluster: Option<Sp<String>> = none;
         /// A fixed response to send in place of the error.
-        direct_response: Option<Sp<Arc<DirectResponse>>> = none;
+        direct_response: Option<Sp<Arc<DirectResponse>>> = none for tenants;
     }
 }
 
@@ -298,11 +297,11 @@ object! {
     /// Fault injection delays or fails requests on purpose, so that you can test how clients cope.
     Fault = "fault" {
         /// Delays requests before they are forwarded.
-        delay: Option<Sp<FaultDelay>> = none;
+        delay: Option<Sp<FaultDelay>> = none for tenants;
         /// Answers requests with an error instead of forwarding them.
-        abort: Option<Sp<FaultAbort>> = none;
+        abort: Option<Sp<FaultAbort>> = none for tenants;
         /// Injects faults only into requests that have this header.
-        require_header: Option<Sp<HeaderName>> = none;
+        require_header: Option<Sp<HeaderName>> = none for tenants;
     }
 }
 
@@ -310,9 +309,9 @@ object! {
     /// An injected delay, which does not count towards the route's `timeout`.
     FaultDelay = "fault.delay" {
         /// How long each affected request is delayed.
-        duration: Sp<Duration> = req;
+        duration: Sp<Duration> = req for tenants;
         /// The percentage of requests to delay.
-        percent: Sp<Percent> = "100%";
+        percent: Sp<Percent> = "100%" for tenants;
     }
 }
 
@@ -320,9 +319,9 @@ object! {
     /// An injected error, which does not count against any endpoint or circuit breaker.
     FaultAbort = "fault.abort" {
         /// The HTTP status that the affected requests get.
-        status: Sp<u32> = "503" in (200, 599);
+        status: Sp<u32> = "503" in (200, 599) for tenants;
         /// The percentage of requests to fail.
-        percent: Sp<Percent> = "100%";
+        percent: Sp<Percent> = "100%" for tenants;
     }
 }
 
@@ -330,19 +329,19 @@ object! {
     /// [Classifies requests as reads or writes](leadership.md#which-requests-write), because only reads may go to a replica. The first of these that applies decides: the client's header `x-bellwether-op: write`, `kind`, `grpc`, the body, and the HTTP method. A request that cannot be classified is a write. You can set at most one of `graphql`, `jsonrpc`, `json` and `sql_http`, which inspect up to 64 KiB of the body. As a shorthand, you can give just the value of `kind`.
     Operation = "operation", short kind {
         /// `read` or `write` applies to all of the route's requests. `auto` uses the other keys, and then the method: GET, HEAD, OPTIONS, TRACE and QUERY are reads, while other methods and WebSocket upgrades are writes.
-        kind: Sp<OperationKind> = "auto";
+        kind: Sp<OperationKind> = "auto" for tenants;
         /// Says which gRPC methods are reads. All others are writes.
-        grpc: Option<Sp<OperationGrpc>> = none;
+        grpc: Option<Sp<OperationGrpc>> = none for tenants;
         /// Treats GraphQL queries as reads and mutations as writes. A mutation that is sent with GET is rejected with 405.
-        graphql: Option<Sp<OperationGraphql>> = none;
+        graphql: Option<Sp<OperationGraphql>> = none for tenants;
         /// Says which JSON-RPC methods are reads. All others are writes.
-        jsonrpc: Option<Sp<OperationJsonrpc>> = none;
+        jsonrpc: Option<Sp<OperationJsonrpc>> = none for tenants;
         /// Classifies a POST by a field in its JSON body.
-        json: Option<Sp<OperationJson>> = none;
+        json: Option<Sp<OperationJson>> = none for tenants;
         /// Classifies requests to rqlite's API. `/db/query` is a read and `/db/execute` is a write. `/db/request` is a read if it has a `level` parameter and only SELECT statements.
-        sql_http: Option<Sp<SqlHttp>> = none;
+        sql_http: Option<Sp<SqlHttp>> = none for tenants;
         /// Lets clients declare a request to be a read with the header `x-bellwether-op: read`. Otherwise they can only declare writes.
-        client_may_weaken: Sp<bool> = "false";
+        client_may_weaken: Sp<bool> = "false" for tenants;
     }
 }
 
@@ -350,9 +349,9 @@ object! {
     /// Tells gRPC reads from writes, which the HTTP method cannot do because every call is a POST. As a shorthand, you can give just the value of `descriptor_set`.
     OperationGrpc = "operation.grpc", short descriptor_set {
         /// The methods that only read, as `package.Service/Method`. `package.Service/*` covers all of a service's methods that are not listed by name.
-        read_methods: Sp<Many<GrpcMethod>> = "[]";
+        read_methods: Sp<Many<GrpcMethod>> = "[]" for tenants;
         /// The methods that write but are safe to repeat. They are retried if the request has an idempotency key.
-        idempotent_methods: Sp<Many<GrpcMethod>> = "[]";
+        idempotent_methods: Sp<Many<GrpcMethod>> = "[]" for tenants;
         /// A file generated by `protoc --include_imports --descriptor_set_out`. Methods that are in neither list are classified by their `idempotency_level` option in this file.
         descriptor_set: Option<Sp<FilePath>> = none;
     }
@@ -362,7 +361,7 @@ object! {
     /// Treats GraphQL queries as reads and mutations as writes. Set it to `true` to use the defaults.
     OperationGraphql = "operation.graphql", short_true true {
         /// The IDs of persisted queries that only read, or prefixes such as `read_*`. All other persisted queries count as writes.
-        persisted_reads: Sp<Many<String>> = "[]";
+        persisted_reads: Sp<Many<String>> = "[]" for tenants;
     }
 }
 
@@ -370,7 +369,7 @@ object! {
     /// Tells JSON-RPC reads from writes by the name of the method.
     OperationJsonrpc = "operation.jsonrpc" {
         /// The methods that only read, or prefixes such as `eth_get*`. A batch is a read only if all its calls are.
-        read_methods: Sp<Many<String>> = req;
+        read_methods: Sp<Many<String>> = req for tenants;
     }
 }
 
@@ -378,9 +377,9 @@ object! {
     /// Tells reads from writes by a field in the request's JSON body.
     OperationJson = "operation.json" {
         /// A JSON pointer to the field, such as `/action`.
-        path: Sp<JsonPointer> = req;
+        path: Sp<JsonPointer> = req for tenants;
         /// The values of the field that mark a read. Any other value marks a write.
-        equals: Sp<Many<AnyValue>> = req;
+        equals: Sp<Many<AnyValue>> = req for tenants;
     }
 }
 
@@ -388,25 +387,25 @@ object! {
     /// Replicas can lag behind their leader, so a route's consistency level defines how fresh the data of a read must be. The guide [compares the levels](primary-replica.md#choose-a-consistency-level). As a shorthand, you can give just the value of `policy`.
     Consistency = "consistency", short policy {
         /// The consistency level. `eventual` accepts any lag, and `bounded_staleness` up to `max_staleness`. `monotonic` never shows a client older data than it has seen, and `read_your_writes` also shows it its own writes. `leader` reads from the leader. `strong` is linearizable, and is a configuration error if the service cannot provide that.
-        policy: Sp<ConsistencyPolicy> = "eventual" as "eventual; `leader` for routes to consul, vault, rqlite, webdis and orchestrator";
+        policy: Sp<ConsistencyPolicy> = "eventual" as "eventual; `leader` for routes to consul, vault, rqlite, webdis and orchestrator" for tenants;
         /// What matters more when the level cannot be met. With `cp` (consistency), the read waits or fails. With `ap` (availability), it gets the data that is available, marked with `x-bellwether-consistency: degraded`.
-        mode: Sp<CapPreference> = "cp";
+        mode: Sp<CapPreference> = "cp" for tenants;
         /// Which of the endpoints that meet the level serve reads. `replica_preferred` and `leader_preferred` use the other role only if necessary, `replica` selects only replicas, and `any` treats all alike.
-        read_from: Sp<ReadFrom> = "replica_preferred";
+        read_from: Sp<ReadFrom> = "replica_preferred" for tenants;
         /// How far a replica may lag, as a duration, a size, or a difference in replication position. `bounded_staleness` requires it.
-        max_staleness: Option<Sp<MaxStaleness>> = none;
+        max_staleness: Option<Sp<MaxStaleness>> = none for tenants;
         /// The request attribute that identifies a client's session, such as `header:authorization`. It is required if `token.store` is `memory` or `fleet`.
-        session: Option<Sp<Many<HashKey>>> = none;
+        session: Option<Sp<Many<HashKey>>> = none for tenants;
         /// Settings for the session token, which records what a client has written and read for `read_your_writes` and `monotonic`.
-        token: Sp<Token> = "{}" as "cookie";
+        token: Sp<Token> = "{}" as "cookie" for tenants;
         /// How long a client reads from the leader after a write, if the service reports no replication positions. Choose more than your replication lag. Later reads are marked `best-effort`.
-        pin_to_leader: Sp<Duration> = "2s";
+        pin_to_leader: Sp<Duration> = "2s" for tenants;
         /// How long a read may wait for a replica to catch up.
-        wait_for_replica: Sp<Option<Duration>> = "300ms";
+        wait_for_replica: Sp<Option<Duration>> = "300ms" for tenants;
         /// What happens if no replica is fresh enough. `leader` sends the read to the leader, `reject` fails it, and `serve` returns stale data with a header that says so.
-        on_stale: Sp<OnStale> = "leader";
+        on_stale: Sp<OnStale> = "leader" for tenants;
         /// What happens if a failover has lost data that the client has already seen. `reset` continues with the remaining data and says so in a header, and `reject` responds once with 409 `position_lost`.
-        on_lost: Sp<OnLost> = "reset";
+        on_lost: Sp<OnLost> = "reset" for tenants;
     }
 }
 
@@ -414,11 +413,11 @@ object! {
     /// [Delays the response to a write](leadership.md#waiting-for-replicas) until replicas have it too, so that it can survive a failover. The cluster must report replication positions, or use `replicate`. As a shorthand, you can give just the value of `copies`.
     Ack = "ack", short copies {
         /// How many replicas, besides the leader, must have the write. `majority` means a majority of all members, including the leader. With `replicate`, this counts endpoints.
-        copies: Sp<WordOr<AckCopies, u32>> = "majority" in (1, 64);
+        copies: Sp<WordOr<AckCopies, u32>> = "majority" in (1, 64) for tenants;
         /// How long to wait for the replicas to confirm the write.
-        within: Sp<Duration> = "500ms" in (1, u32::MAX);
+        within: Sp<Duration> = "500ms" in (1, u32::MAX) for tenants;
         /// What the client gets if the replicas are too slow. `fail` responds with 504, and `accept` passes the response on, with any 2xx changed to 202. Both add `x-bellwether-outcome: executed-unreplicated`.
-        on_timeout: Sp<OnAckTimeout> = "fail";
+        on_timeout: Sp<OnAckTimeout> = "fail" for tenants;
     }
 }
 
@@ -426,12 +425,12 @@ object! {
     /// A [session token](leadership.md#sessions) records the replication position that a client has reached, so that its reads go only to replicas that have caught up. It is signed, and is valid at every proxy with the same `runtime.session_keys`.
     Token = "consistency.token" {
         /// The response header in which the service reports its replication position. Without this or `response_json`, the proxy queries the leader for it after each write.
-        response_header: Option<Sp<HeaderName>> = none;
+        response_header: Option<Sp<HeaderName>> = none for tenants;
         /// The field of the JSON response body in which the service reports its replication position.
-        response_json: Option<Sp<Pointer>> = none;
+        response_json: Option<Sp<Pointer>> = none for tenants;
         /// A request header in which the proxy tells the service the position that the client must see.
-        request_header: Option<Sp<HeaderName>> = none;
+        request_header: Option<Sp<HeaderName>> = none for tenants;
         /// Where the token is kept. The client keeps it with `cookie`, or with `header` in `x-bellwether-session`. `memory` keeps it in this proxy, and `fleet` in the Redis that the proxies share.
-        store: Sp<TokenStore> = "cookie";
+        store: Sp<TokenStore> = "cookie" for tenants;
     }
 }

@@ -14,13 +14,13 @@ object! {
         /// The cluster of PostgreSQL servers. If it has no `leader`, each session stays on one server.
         cluster: Sp<String> = req;
         /// How fresh a replica must be to answer a read. By default, all queries run on the primary.
-        consistency: Sp<PostgresConsistency> = "leader";
+        consistency: Sp<PostgresConsistency> = "leader" for tenants;
         /// The client addresses that may connect.
         allow: Sp<AllowList<AddressItem>> = "off";
         /// The password of each database role. Use this if `leader.user` cannot read password verifiers from the server, as on managed services.
         users: Option<Sp<Map<Secret>>> = none;
         /// Closes a session that has run no transaction for this long.
-        idle_timeout: Sp<Option<Duration>> = "off" in (1, u32::MAX);
+        idle_timeout: Sp<Option<Duration>> = "off" in (1, u32::MAX) for tenants;
         /// Gives each replica a circuit breaker, which counts failed connections rather than failed queries. It never applies to the primary.
         circuit_breaker: Sp<Option<CircuitBreaker>> = "off";
         /// Maps each database role to the addresses from which it may log in. `"*"` covers the roles that are not listed. Clients must also pass `allow`.
@@ -70,13 +70,13 @@ object! {
     /// Decides when a PostgreSQL read [may run on a replica](postgres.md#send-reads-to-replicas). As a shorthand, you can give just the value of `policy`.
     PostgresConsistency = "listener.postgres.consistency", short policy {
         /// `leader` runs every read on the primary. `read_your_writes` uses a replica once it has the commits of all clients, `bounded_staleness` while it is within `max_staleness`, and `eventual` however far it lags. `monotonic` and `strong` are not available.
-        policy: Sp<ConsistencyPolicy> = "leader";
+        policy: Sp<ConsistencyPolicy> = "leader" for tenants;
         /// How far a replica may lag, as a duration or an amount of WAL. `bounded_staleness` requires it.
-        max_staleness: Option<Sp<MaxStaleness>> = none;
+        max_staleness: Option<Sp<MaxStaleness>> = none for tenants;
         /// How long a `read_your_writes` read waits for its replica to catch up before it runs on the primary instead.
-        wait_for_replica: Sp<Option<Duration>> = "5ms";
+        wait_for_replica: Sp<Option<Duration>> = "5ms" for tenants;
         /// What happens to a session whose commits may have been lost in a failover. `reset` sends it a WARNING and continues, and `reject` closes it.
-        on_lost: Sp<OnLost> = "reset";
+        on_lost: Sp<OnLost> = "reset" for tenants;
     }
 }
 

@@ -26,14 +26,6 @@ const MAX_FILES_IN_MESH: usize = 20_000;
 
 pub(crate) const NO_FILES: &str = "this configuration cannot name files";
 
-/// Reads a configuration file and all included files.
-///
-/// # Errors
-/// All problems of the configuration.
-pub fn read(path: &Path) -> Result<Document, Diagnostics> {
-    ConfigReader::new().read(path)
-}
-
 /// Reads a configuration from bytes. Relative paths start at the working directory.
 ///
 /// # Errors
@@ -533,7 +525,6 @@ impl<'a> IncludeReader<'a> {
 
     /// Adds the content of a file to the sources, if it is text.
     fn text(&mut self, name: String, path: Option<PathBuf>, bytes: &[u8]) -> Option<FileId> {
-        let bytes = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(bytes);
         if bytes.len() > yaml::MAX_BYTES {
             let file = self.out.sources.add(name, path, String::new());
             let limit = yaml::MAX_BYTES / 1024 / 1024;

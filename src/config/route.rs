@@ -114,21 +114,21 @@ object! {
         /// Matches the request's host, either exactly or with a wildcard such as `"*.example.com"` or `shop.*`. The port is ignored.
         host: Option<Sp<Many<HostPatternText>>> = none as "any";
         /// Matches exactly this path. Use at most one of `path`, `path_prefix` and `path_regex`.
-        path: Option<Sp<Many<UrlPath>>> = none;
+        path: Option<Sp<Many<UrlPath>>> = none for tenants;
         /// Matches this path and everything below it, by whole segments: `/api` matches `/api` and `/api/x`, but not `/apix`.
-        path_prefix: Option<Sp<Many<UrlPath>>> = none;
+        path_prefix: Option<Sp<Many<UrlPath>>> = none for tenants;
         /// A regex that must match the whole path.
-        path_regex: Option<Sp<RegexText>> = none;
+        path_regex: Option<Sp<RegexText>> = none for tenants;
         /// Matches the scheme of the client's connection, or the scheme that one of the `trusted_proxies` reports.
         scheme: Option<Sp<Scheme>> = none as "any";
         /// Matches the request's HTTP method.
-        method: Option<Sp<Many<Method>>> = none as "any";
+        method: Option<Sp<Many<Method>>> = none as "any" for tenants;
         /// Conditions on request headers, by header name. The names are case-insensitive.
-        headers: Option<Sp<Map<ValueMatch>>> = none;
+        headers: Option<Sp<Map<ValueMatch>>> = none for tenants;
         /// Conditions on query parameters, by parameter name.
-        query: Option<Sp<Map<ValueMatch>>> = none;
+        query: Option<Sp<Map<ValueMatch>>> = none for tenants;
         /// Matches gRPC calls (content type `application/grpc`) by service and method.
-        grpc: Option<Sp<GrpcMatch>> = none;
+        grpc: Option<Sp<GrpcMatch>> = none for tenants;
         /// Matches the client's IP address. Behind `trusted_proxies`, this is the address that they report.
         client_ip: Option<Sp<Many<AddressItem>>> = none;
         /// Matches the SPIFFE ID in the client's verified certificate, with a pattern such as `spiffe://prod/ns/shop/sa/*`.
@@ -144,17 +144,17 @@ object! {
     /// A condition on a header or query parameter. Set exactly one of these keys. As a shorthand, you can give just the value of `exact`.
     ValueMatch = "value_match", short exact {
         /// The value must equal this text.
-        exact: Option<Sp<String>> = none;
+        exact: Option<Sp<String>> = none for tenants;
         /// The value must start with this text.
-        prefix: Option<Sp<String>> = none;
+        prefix: Option<Sp<String>> = none for tenants;
         /// The value must end with this text.
-        suffix: Option<Sp<String>> = none;
+        suffix: Option<Sp<String>> = none for tenants;
         /// The value must contain this text.
-        contains: Option<Sp<String>> = none;
+        contains: Option<Sp<String>> = none for tenants;
         /// The whole value must match this regex.
-        regex: Option<Sp<RegexText>> = none;
+        regex: Option<Sp<RegexText>> = none for tenants;
         /// `true` requires the header or parameter to be present, and `false` requires it to be absent.
-        present: Option<Sp<bool>> = none;
+        present: Option<Sp<bool>> = none for tenants;
     }
 }
 
@@ -162,9 +162,9 @@ object! {
     /// Matches gRPC calls by their service and method.
     GrpcMatch = "match.grpc" {
         /// The full name of the gRPC service, such as `shop.v1.Cart`.
-        service: Sp<String> = req;
+        service: Sp<String> = req for tenants;
         /// The names of the service's methods to match.
-        method: Option<Sp<Many<String>>> = none as "any";
+        method: Option<Sp<Many<String>>> = none as "any" for tenants;
     }
 }
 
@@ -192,15 +192,15 @@ object! {
     /// A response that the proxy sends itself, without contacting any service.
     DirectResponse = "route.direct_response" {
         /// The HTTP status, from 200 to 599. In a `fallback`, the default is the status of the original error.
-        status: Sp<u32> = "200";
+        status: Sp<u32> = "200" for tenants;
         /// The response body, which may contain templates such as `{request_id}`.
-        body: Option<Sp<String>> = none;
+        body: Option<Sp<String>> = none for tenants;
         /// A file to send as the response body. Templates in it are not expanded.
         body_file: Option<Sp<FilePath>> = none;
         /// The headers to send with the response.
-        headers: Option<Sp<Map<String>>> = none;
+        headers: Option<Sp<Map<String>>> = none for tenants;
         /// The gRPC status to send if the request is a gRPC call.
-        grpc_status: Option<Sp<GrpcStatus>> = none as "by status";
+        grpc_status: Option<Sp<GrpcStatus>> = none as "by status" for tenants;
     }
 }
 
@@ -246,10 +246,10 @@ object! {
     /// [Edits the headers](rewriting.md#header-edits) of a request or response. `remove` is applied first, then `set`, and then `add`.
     HeaderEdits = "header_edits" {
         /// Headers to set, replacing any existing values.
-        set: Option<Sp<Map<String>>> = none;
+        set: Option<Sp<Map<String>>> = none for tenants;
         /// Headers to add, keeping any existing values.
-        add: Option<Sp<Map<String>>> = none;
+        add: Option<Sp<Map<String>>> = none for tenants;
         /// Headers to remove. A pattern such as `x-auth-*` removes the matching headers that the sender supplied, but not those that the proxy adds.
-        remove: Option<Sp<Many<HeaderName>>> = none;
+        remove: Option<Sp<Many<HeaderName>>> = none for tenants;
     }
 }

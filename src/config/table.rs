@@ -259,6 +259,8 @@ pub struct TableRow {
     pub range: Option<(u32, u32)>,
     /// Meaning of the key.
     pub doc: &'static str,
+    /// True if a tenant may set the key in a Kubernetes policy. The keys inside a block each need their own mark.
+    pub is_for_tenants: bool,
     /// True if the row comes from a flattened table.
     pub flat: bool,
 }
@@ -1112,6 +1114,16 @@ macro_rules! config_key {
     };
 }
 
+/// True if a row ends with `for tenants`.
+macro_rules! config_for_tenants {
+    () => {
+        false
+    };
+    (tenants) => {
+        true
+    };
+}
+
 /// Declares a table of the schema.
 ///
 /// ```text
@@ -1129,13 +1141,18 @@ macro_rules! config_key {
 /// Optional parts: after the default, `as "shown in the reference"` and `in (low, high)`; after the name of the table,
 /// `short field` (a bare value stands for that field) and `short_true true`; as last line, `..policy: Policy` (the rows
 /// of that table are also allowed).
+///
+/// A row that ends with `for tenants` may be set in a `BellwetherPolicy`, by anybody who can write one in their own
+/// namespace. Leave the mark off a key that names a file, an address or a cluster, reaches the state of the fleet, or lets
+/// one tenant fill the memory. If the proxy reads the value as a template, also list it in `translate/policy/permitted.rs`.
 macro_rules! object {
     (
         $(#[doc = $doc:literal])*
         $name:ident = $table:literal $(, short $short:ident)? $(, short_true $short_true:literal)? {
             $(
                 $(#[doc = $field_doc:literal])*
-                $field:ident $(@ $key:literal)? : $ty:ty = $fallback:tt $(as $shown:literal)? $(in $range:tt)? ;
+                $field:ident $(@ $key:literal)? : $ty:ty = $fallback:tt $(as $shown:literal)? $(in $range:tt)?
+                    $(for $tenants:ident)? ;
             )*
             $( .. $flat:ident : $flat_ty:ty ; )?
         }
@@ -1163,6 +1180,7 @@ macro_rules! object {
                         shown: $crate::table::config_option!($($shown)?),
                         range: $crate::table::config_option!($($range)?),
                         doc: concat!($($field_doc, "\n",)* ""),
+                        is_for_tenants: $crate::table::config_for_tenants!($($tenants)?),
                         flat: false,
                     },
                 )*];
@@ -1291,4 +1309,4 @@ macro_rules! words {
     };
 }
 
-pub(crate) use {config_fallback, config_key, config_option, object, words};
+pub(crate) use {config_fallback, config_for_tenants, config_key, config_option, object, words};

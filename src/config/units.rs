@@ -82,7 +82,7 @@ pub fn text(node: &Node, ty: &FieldType, cx: &mut Cx<'_>) -> Option<String> {
         cx.wrong_shape(node, ty);
         return None;
     };
-    let (text, parts) = interpolate::fill_in_parts(&scalar.text, scalar.style, node.span, cx)?;
+    let (text, parts) = interpolate::fill(&scalar.text, scalar.style, node.span, cx)?;
     // A `?` in a regex begins no query, and the requests of tests are never sent.
     let may_have_urls = !matches!(ty, FieldType::Text { noun: REGEX, .. }) && !cx.is_within("tests");
     cx.out

@@ -223,12 +223,7 @@ impl Arbiter {
         change
     }
 
-    /// Withdraws the opinion of a source that was switched off or whose knowledge is too old.
-    pub(crate) fn forget(&self, source: OpinionSource, now: Moment) -> AvailabilityChange {
-        self.set(source, Opinion::Unknown, "", String::new(), now)
-    }
-
-    /// All opinions, in the order of [`OpinionSource::all`].
+    /// All opinions, in the order of their sources.
     #[must_use]
     pub fn grounds(&self) -> Vec<(OpinionSource, Ground)> {
         let grounds = self
@@ -482,7 +477,17 @@ mod tests {
         );
         assert!(arbiter.availability().is_removed_only_by(OpinionSource::Ejection));
         assert_eq!(arbiter.entered(), Moment::ZERO);
-        assert!(arbiter.forget(OpinionSource::Ejection, at(4)).is_return());
+        assert!(
+            arbiter
+                .set(
+                    OpinionSource::Ejection,
+                    Opinion::Unknown,
+                    "",
+                    String::new(),
+                    at(4)
+                )
+                .is_return()
+        );
         assert_eq!(arbiter.entered(), at(4), "slow start counts from the return");
     }
 
@@ -615,7 +620,7 @@ mod tests {
         assert_eq!(arbiter.availability().removers().count(), SOURCES.len());
         for source in SOURCES {
             assert!(!arbiter.availability().is_available());
-            arbiter.forget(source, at(10_000));
+            arbiter.set(source, Opinion::Unknown, "", String::new(), at(10_000));
         }
         assert!(arbiter.availability().is_available());
     }

@@ -58,12 +58,6 @@ pub struct Drawn {
 }
 
 impl Buckets {
-    /// A set without any keys.
-    #[must_use]
-    pub(crate) fn new() -> Self {
-        Self::default()
-    }
-
     /// Takes one request from the bucket of `key`.
     pub fn take(&self, key: u64, rate: &Rate, max_keys: u32, now: Moment) -> Drawn {
         let mut shard = self.shard(key);
@@ -104,6 +98,7 @@ impl Buckets {
 
     /// Number of remembered keys.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn len(&self) -> usize {
         self.shards.iter().map(|shard| lock(shard).kept.len()).sum()
     }
@@ -233,7 +228,7 @@ mod tests {
 
     #[test]
     fn each_key_has_its_own_bucket() {
-        let (buckets, rate) = (Buckets::new(), rate(1, 1, 3));
+        let (buckets, rate) = (Buckets::default(), rate(1, 1, 3));
         assert_eq!(granted(&buckets, key(1), &rate, at(1), 9), 3);
         assert_eq!(granted(&buckets, key(2), &rate, at(1), 9), 3);
         assert_eq!(granted(&buckets, key(1), &rate, at(1001), 9), 1);
@@ -242,7 +237,7 @@ mod tests {
 
     #[test]
     fn what_is_put_back_can_be_taken_again() {
-        let (buckets, rate) = (Buckets::new(), rate(1, 60, 1));
+        let (buckets, rate) = (Buckets::default(), rate(1, 60, 1));
         assert_eq!(granted(&buckets, key(1), &rate, at(1), 2), 1);
         buckets.put_back(key(1), &rate, at(1));
         buckets.put_back(key(2), &rate, at(1));
@@ -252,14 +247,14 @@ mod tests {
 
     #[test]
     fn another_rate_keeps_the_number_of_requests_used() {
-        let buckets = Buckets::new();
+        let buckets = Buckets::default();
         assert_eq!(granted(&buckets, key(1), &rate(1, 3600, 10), at(1), 6), 6);
         assert_eq!(granted(&buckets, key(1), &rate(1, 60, 10), at(1), 20), 4);
     }
 
     #[test]
     fn a_flood_of_keys_has_no_more_room_than_there_is_and_spares_who_comes_often() {
-        let (buckets, rate) = (Buckets::new(), rate(1, 3600, 2));
+        let (buckets, rate) = (Buckets::default(), rate(1, 3600, 2));
         let regular = key(1_000_000);
         let mut evicted = 0;
         let mut passed = 0;
@@ -277,7 +272,7 @@ mod tests {
 
     #[test]
     fn forgetting_a_full_bucket_costs_nothing() {
-        let (buckets, rate) = (Buckets::new(), rate(1000, 1, 1));
+        let (buckets, rate) = (Buckets::default(), rate(1000, 1, 1));
         let evicted: u32 = (0..5000)
             .map(|number| buckets.take(key(number), &rate, 16, at(number * 10)).evicted)
             .sum();
@@ -287,7 +282,7 @@ mod tests {
 
     #[test]
     fn fewer_keys_than_before_leave_in_time() {
-        let (buckets, rate) = (Buckets::new(), rate(1, 3600, 2));
+        let (buckets, rate) = (Buckets::default(), rate(1, 3600, 2));
         for number in 0..1000 {
             buckets.take(key(number), &rate, 1000, at(1));
         }
@@ -304,7 +299,7 @@ mod tests {
 
     #[test]
     fn threads_share_one_bucket() {
-        let (buckets, rate) = (Buckets::new(), rate(1, 3600, 500));
+        let (buckets, rate) = (Buckets::default(), rate(1, 3600, 500));
         let sum: usize = std::thread::scope(|scope| {
             let threads: Vec<_> = (0..4)
                 .map(|_| scope.spawn(|| granted(&buckets, key(1), &rate, at(1), 1000)))
@@ -322,7 +317,7 @@ mod tests {
             count in 1u32..50,
             burst in 1u32..10,
         ) {
-            let (buckets, rate) = (Buckets::new(), rate(count, 1, burst));
+            let (buckets, rate) = (Buckets::default(), rate(count, 1, burst));
             let alone: Vec<Bucket> = (0..20).map(|_| Bucket::new()).collect();
             let mut now = at(1);
             for (number, pause) in steps {

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use crate::blame::{FIRST_LOOK, is_fair, is_far_longer};
 use crate::moment::Moment;
-use crate::pages::Page;
+use crate::operation::OperationId;
 
 /// Longest time for which an abandoned request counts towards a limit.
 pub const LONGEST_HOLD: Duration = Duration::from_secs(60);
@@ -72,7 +72,7 @@ struct Usual {
 #[derive(Debug)]
 #[must_use = "a ticket has to be ended"]
 pub struct Ticket {
-    page: Page,
+    id: OperationId,
     number: u64,
     since: Moment,
     answers_before: u64,
@@ -91,20 +91,20 @@ pub enum WaitEnd {
 
 impl Bulkhead {
     /// Counts a request that has got a slot.
-    pub fn begin(&self, page: Page, now: Moment) -> Ticket {
+    pub fn begin(&self, id: OperationId, now: Moment) -> Ticket {
         let ledger = &mut *self.lock();
         if ledger.operations.len() >= ledger.tidy_at.max(MOST_OPERATIONS) {
             ledger.tidy(now);
         }
         ledger.last_number += 1;
-        let operation = ledger.operations.entry(page.0).or_default();
+        let operation = ledger.operations.entry(id.0).or_default();
         operation.waiting.push_back((ledger.last_number, now));
         // The pause grows with the trouble, so that a short stall is not prolonged, and a long one gets few probes.
         if let Some((first, _)) = operation.doubtful.front() {
             operation.next_probe = now.plus((2 * now.since(*first)).min(LONGEST_PAUSE));
         }
         Ticket {
-            page,
+            id,
             number: ledger.last_number,
             since: now,
             answers_before: ledger.answers,
@@ -113,7 +113,7 @@ impl Bulkhead {
 
     /// Notes that nobody waits for a request any more, which keeps its slot.
     pub fn abandon(&self, ticket: &Ticket, now: Moment) {
-        if let Some(operation) = self.lock().operations.get_mut(&ticket.page.0) {
+        if let Some(operation) = self.lock().operations.get_mut(&ticket.id.0) {
             operation.is_abandoned |= operation.was_patient(now.since(ticket.since));
         }
     }
@@ -123,7 +123,7 @@ impl Bulkhead {
     pub fn end(&self, ticket: Ticket, end: WaitEnd, now: Moment) {
         let ledger = &mut *self.lock();
         let is_alone = ledger.operations.len() == 1;
-        let Some(operation) = ledger.operations.get_mut(&ticket.page.0) else {
+        let Some(operation) = ledger.operations.get_mut(&ticket.id.0) else {
             return;
         };
         if let Ok(index) = (operation.waiting).binary_search_by_key(&ticket.number, |(number, _)| *number) {
@@ -150,9 +150,9 @@ impl Bulkhead {
 
     /// True if the doubtful requests of an operation fill all of the `free` slots.
     #[must_use]
-    pub fn is_filled_by_doubtful(&self, page: Page, free: u32, now: Moment) -> bool {
+    pub fn is_filled_by_doubtful(&self, id: OperationId, free: u32, now: Moment) -> bool {
         let mut ledger = self.lock();
-        ledger.operations.get_mut(&page.0).is_some_and(|operation| {
+        ledger.operations.get_mut(&id.0).is_some_and(|operation| {
             operation.forget_doubts(now);
             operation.doubtful.len() >= free.max(1) as usize && now < operation.next_probe
         })
@@ -160,13 +160,13 @@ impl Bulkhead {
 
     /// True if an operation may not have another of the `limit` slots, because the operations that are being served need them.
     #[must_use]
-    pub fn holds_back(&self, page: Page, limit: impl FnOnce() -> u32, now: Moment) -> bool {
+    pub fn holds_back(&self, id: OperationId, limit: impl FnOnce() -> u32, now: Moment) -> bool {
         let mut ledger = self.lock();
-        let Some(own) = ledger.operations.get_mut(&page.0) else {
+        let Some(own) = ledger.operations.get_mut(&id.0) else {
             return false;
         };
         own.forget_doubts(now);
-        let own = &ledger.operations[&page.0];
+        let own = &ledger.operations[&id.0];
         let Some(oldest) = own.oldest() else {
             return false;
         };
@@ -181,7 +181,7 @@ impl Bulkhead {
             return false;
         }
         let served = (ledger.operations.iter())
-            .filter_map(|(other, operation)| operation.usual.filter(|_| *other != page.0))
+            .filter_map(|(other, operation)| operation.usual.filter(|_| *other != id.0))
             .filter(|usual| usual.last_response > oldest && now.since(usual.last_response) < ACTIVE)
             .filter(|usual| is_overdue || 4 * usual.time < time);
         let Some(others) = served.map(|usual| usual.others).reduce(|sum, more| sum + more) else {
@@ -201,8 +201,8 @@ impl Bulkhead {
 
     /// The time that an operation usually takes, if it has been answered.
     #[must_use]
-    pub fn usual_time(&self, page: Page) -> Option<Duration> {
-        Some(self.lock().operations.get(&page.0)?.usual?.time)
+    pub fn usual_time(&self, id: OperationId) -> Option<Duration> {
+        Some(self.lock().operations.get(&id.0)?.usual?.time)
     }
 
     fn lock(&self) -> MutexGuard<'_, Ledger> {
@@ -302,12 +302,12 @@ mod tests {
         Moment::from_nanos(millis * 1_000_000)
     }
 
-    fn page(path: &str) -> Page {
-        Page::of("GET", path, None)
+    fn id(path: &str) -> OperationId {
+        OperationId::of("GET", path, None)
     }
 
     fn serve(bulkhead: &Bulkhead, path: &str, from: u64, to: u64) {
-        let ticket = bulkhead.begin(page(path), at(from));
+        let ticket = bulkhead.begin(id(path), at(from));
         bulkhead.end(ticket, WaitEnd::Answered, at(to));
     }
 
@@ -316,10 +316,10 @@ mod tests {
         let mut tickets = Vec::new();
         for now in (1..=20).map(|number| 100_000 + number * step) {
             if has_others {
-                serve(bulkhead, "/page", now - 10, now);
+                serve(bulkhead, "/id", now - 10, now);
             }
-            if tickets.len() < LIMIT as usize && !bulkhead.holds_back(page("/pay"), || LIMIT, at(now)) {
-                tickets.push(bulkhead.begin(page("/pay"), at(now)));
+            if tickets.len() < LIMIT as usize && !bulkhead.holds_back(id("/pay"), || LIMIT, at(now)) {
+                tickets.push(bulkhead.begin(id("/pay"), at(now)));
             }
         }
         tickets
@@ -353,10 +353,10 @@ mod tests {
     #[test]
     fn long_polls_keep_their_slots_while_nothing_happens() {
         let bulkhead = Bulkhead::default();
-        let mut polls: VecDeque<_> = (0..7).map(|_| bulkhead.begin(page("/pay"), at(0))).collect();
+        let mut polls: VecDeque<_> = (0..7).map(|_| bulkhead.begin(id("/pay"), at(0))).collect();
         for now in (1..50).map(|number| number * 50) {
             bulkhead.end(polls.pop_front().unwrap(), WaitEnd::Answered, at(now));
-            polls.push_back(bulkhead.begin(page("/pay"), at(now)));
+            polls.push_back(bulkhead.begin(id("/pay"), at(now)));
         }
         for poll in polls {
             bulkhead.end(poll, WaitEnd::Finished, at(3000));
@@ -367,15 +367,15 @@ mod tests {
     #[test]
     fn doubtful_requests_count_until_a_probe_is_answered() {
         let bulkhead = Bulkhead::default();
-        let is_full = |now| bulkhead.is_filled_by_doubtful(page("/pay"), 4, at(now));
+        let is_full = |now| bulkhead.is_filled_by_doubtful(id("/pay"), 4, at(now));
         for _ in 0..4 {
-            let ticket = bulkhead.begin(page("/pay"), at(0));
+            let ticket = bulkhead.begin(id("/pay"), at(0));
             bulkhead.end(ticket, WaitEnd::Doubtful, at(3000));
         }
         // The first probe goes at once, and the next one after twice the duration of the trouble.
-        let probe = bulkhead.begin(page("/pay"), at(3000));
+        let probe = bulkhead.begin(id("/pay"), at(3000));
         assert!(is_full(3001) && is_full(8999) && !is_full(9000));
-        assert!(!bulkhead.is_filled_by_doubtful(page("/page"), 4, at(3001)));
+        assert!(!bulkhead.is_filled_by_doubtful(id("/id"), 4, at(3001)));
         bulkhead.end(probe, WaitEnd::Answered, at(4000));
         assert!(!is_full(4000));
     }
@@ -385,11 +385,11 @@ mod tests {
         for (usual, others, counts) in [(50, 10, true), (50, 1, false), (600, 10, false)] {
             let bulkhead = Bulkhead::default();
             serve(&bulkhead, "/pay", 0, usual);
-            let ticket = bulkhead.begin(page("/pay"), at(1000));
-            (0..others).for_each(|_| serve(&bulkhead, "/page", 2000, 2010));
+            let ticket = bulkhead.begin(id("/pay"), at(1000));
+            (0..others).for_each(|_| serve(&bulkhead, "/id", 2000, 2010));
             bulkhead.end(ticket, WaitEnd::Doubtful, at(4000));
-            let _probe = bulkhead.begin(page("/pay"), at(4000));
-            assert_eq!(bulkhead.is_filled_by_doubtful(page("/pay"), 1, at(4001)), counts);
+            let _probe = bulkhead.begin(id("/pay"), at(4000));
+            assert_eq!(bulkhead.is_filled_by_doubtful(id("/pay"), 1, at(4001)), counts);
         }
     }
 
@@ -397,23 +397,23 @@ mod tests {
     fn a_quick_cancellation_leaves_no_doubt() {
         let bulkhead = Bulkhead::default();
         for now in (0..20).map(|number| number * 200) {
-            let ticket = bulkhead.begin(page("/search"), at(now));
+            let ticket = bulkhead.begin(id("/search"), at(now));
             bulkhead.end(ticket, WaitEnd::Doubtful, at(now + 150));
-            assert!(!bulkhead.is_filled_by_doubtful(page("/search"), 1, at(now + 150)));
+            assert!(!bulkhead.is_filled_by_doubtful(id("/search"), 1, at(now + 150)));
         }
     }
 
     #[test]
     fn invented_paths_take_bounded_memory_and_displace_no_waiting_request() {
         let bulkhead = Bulkhead::default();
-        let waiting = bulkhead.begin(page("/pay"), at(0));
+        let waiting = bulkhead.begin(id("/pay"), at(0));
         for number in 0..10_000 {
-            let ticket = bulkhead.begin(Page(number), at(number.into()));
+            let ticket = bulkhead.begin(OperationId(number), at(number.into()));
             let end = [WaitEnd::Answered, WaitEnd::Doubtful][number as usize % 2];
             bulkhead.end(ticket, end, at(u64::from(number) + 1000));
             assert!(bulkhead.lock().operations.len() <= MOST_OPERATIONS + 2);
         }
         bulkhead.end(waiting, WaitEnd::Answered, at(20_000));
-        assert_eq!(bulkhead.usual_time(page("/pay")), Some(Duration::from_secs(20)));
+        assert_eq!(bulkhead.usual_time(id("/pay")), Some(Duration::from_secs(20)));
     }
 }

@@ -31,18 +31,6 @@ impl Deadline {
         Self(now.plus(length))
     }
 
-    /// The stricter of two: `total.earlier(per_try)` is the deadline of an attempt.
-    #[must_use]
-    pub fn earlier(self, other: Self) -> Self {
-        self.min(other)
-    }
-
-    /// True if the deadline has passed.
-    #[must_use]
-    pub(crate) fn is_over(self, now: Moment) -> bool {
-        self != Self::NEVER && self.0 <= now
-    }
-
     /// Time left: zero after the deadline, `None` without one.
     #[must_use]
     pub fn left(self, now: Moment) -> Option<Duration> {
@@ -204,11 +192,12 @@ mod tests {
 
     #[test]
     fn never_is_never_over() {
-        assert!(!Deadline::NEVER.is_over(Moment::FAR_FUTURE));
+        assert_eq!(Deadline::NEVER.left(Moment::FAR_FUTURE), None);
         let deadline = Deadline::after(Moment::ZERO, Duration::from_secs(1));
-        assert!(!deadline.is_over(Moment::from_nanos(999_999_999)));
-        assert!(deadline.is_over(Moment::from_nanos(1_000_000_000)));
-        assert_eq!(deadline.earlier(Deadline::NEVER), deadline);
+        let left = |nanos| deadline.left(Moment::from_nanos(nanos));
+        assert_eq!(left(999_999_999), Some(Duration::from_nanos(1)));
+        assert_eq!(left(1_000_000_000), Some(Duration::ZERO));
+        assert_eq!(deadline.min(Deadline::NEVER), deadline);
     }
 
     proptest! {

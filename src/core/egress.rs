@@ -10,6 +10,8 @@ use core::net::{IpAddr, SocketAddr};
 use std::fmt;
 use std::str::FromStr;
 
+use ipnet::IpNet;
+
 /// The longest name that DNS can have.
 const MAX_NAME: usize = 253;
 
@@ -22,8 +24,8 @@ pub enum HostPattern {
     Name(Box<str>),
     /// The names that end with this text, which begins with a dot.
     Below(Box<str>),
-    /// The addresses that have so many leading bits in common with this one.
-    Block(IpAddr, u32),
+    /// A block of addresses, or a single one.
+    Block(IpNet),
 }
 
 impl FromStr for HostPattern {
@@ -55,22 +57,17 @@ fn block(address: IpAddr, length: Option<&str>) -> Result<HostPattern, &'static 
     if address != address.to_canonical() {
         return Err("write an IPv4 address without `::ffff:`");
     }
-    let (bits, width) = bits_of(address);
-    let length = length.map_or(Some(width), |length| length.parse().ok());
-    match length {
-        Some(length) if length <= width && bits.checked_shl(length).unwrap_or(0) == 0 => {
-            Ok(HostPattern::Block(address, length))
-        }
-        Some(length) if length <= width => Err("write the first address of the block, as in `192.0.2.0/24`"),
-        Some(_) | None => Err("the number after `/` can be at most 32 for IPv4, and 128 for IPv6"),
-    }
-}
-
-/// The bits of an address, with its first one in the highest place, and their number.
-fn bits_of(address: IpAddr) -> (u128, u32) {
-    match address {
-        IpAddr::V4(address) => (u128::from(address.to_bits()) << 96, 32),
-        IpAddr::V6(address) => (address.to_bits(), 128),
+    let block = match length {
+        Some(length) => length
+            .parse()
+            .ok()
+            .and_then(|length| IpNet::new(address, length).ok()),
+        None => Some(address.into()),
+    };
+    match block {
+        Some(block) if block == block.trunc() => Ok(HostPattern::Block(block)),
+        Some(_) => Err("write the first address of the block, as in `192.0.2.0/24`"),
+        None => Err("the number after `/` can be at most 32 for IPv4, and 128 for IPv6"),
     }
 }
 
@@ -93,11 +90,7 @@ impl HostPattern {
         match self {
             Self::Any => true,
             Self::Name(_) | Self::Below(_) => false,
-            Self::Block(first, length) => {
-                let (own, own_width) = bits_of(*first);
-                let (other, width) = bits_of(address.to_canonical());
-                own_width == width && (own ^ other).leading_zeros() >= *length
-            }
+            Self::Block(block) => block.contains(&address.to_canonical()),
         }
     }
 

@@ -15,8 +15,9 @@ use crate::balance::Load;
 use crate::blame::{Ending, patience};
 use crate::ejection::Ejection;
 use crate::moment::Moment;
+use crate::operation::OperationId;
 use crate::outlier::{Choice, Trouble};
-use crate::pages::{Page, QuickPages};
+use crate::pages::QuickPages;
 
 /// An attempt that waits for its endpoint, and what is known around it.
 pub trait WaitingAttempt {
@@ -91,7 +92,7 @@ impl Default for HangWatch {
     fn default() -> Self {
         Self {
             stage: Stage::InTime,
-            trouble: Trouble::LongWait(Page::default()),
+            trouble: Trouble::LongWait(OperationId::default()),
             hangs: false,
         }
     }
@@ -124,7 +125,7 @@ impl HangWatch {
     pub fn look(
         &mut self,
         attempt: &mut impl WaitingAttempt,
-        page: Page,
+        page: OperationId,
         left: Option<Duration>,
         now: Moment,
     ) -> bool {
@@ -193,7 +194,7 @@ impl HangWatch {
         let waited = now.since(attempt.asked());
         self.answered(attempt.load());
         if let (Trouble::LongWait(page), Ending::ClientLeft | Ending::TimedOut) = (self.trouble, ending)
-            && page != Page::default()
+            && page != OperationId::default()
         {
             attempt.pages().abandoned(page);
         }
@@ -212,7 +213,7 @@ impl HangWatch {
     }
 
     /// Takes a body that has not moved for [`HangWatch::patience`].
-    pub fn stalled(&mut self, attempt: &mut impl WaitingAttempt, page: Page, now: Moment) {
+    pub fn stalled(&mut self, attempt: &mut impl WaitingAttempt, page: OperationId, now: Moment) {
         self.trouble = Trouble::overdue(page, attempt.pages().is_quicker(page, now.since(attempt.asked())));
         let was_probe = attempt.is_probe();
         self.report(attempt, now);

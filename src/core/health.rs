@@ -163,17 +163,13 @@ impl Checks {
 
     /// Number of results in a row against the verdict.
     #[must_use]
+    #[cfg(test)]
     pub(crate) const fn row(&self) -> u32 {
         self.row
     }
 
     /// Applies the result of a check. Returns the change of the verdict, if there is one.
-    pub fn apply(
-        &mut self,
-        settings: &HealthSettings,
-        result: CheckResult,
-        _others: Others,
-    ) -> Option<HealthChange> {
+    pub fn apply(&mut self, settings: &HealthSettings, result: CheckResult) -> Option<HealthChange> {
         let failure = match result {
             CheckResult::Cancelled => return None,
             CheckResult::Passed => None,
@@ -269,7 +265,7 @@ mod tests {
     fn up() -> Checks {
         let mut checks = Checks::new(Initial::Up);
         assert_eq!(
-            checks.apply(&HealthSettings::default(), PASS, Others::Available),
+            checks.apply(&HealthSettings::default(), PASS),
             Some(HealthChange::Up)
         );
         checks
@@ -277,14 +273,14 @@ mod tests {
 
     fn down() -> Checks {
         let mut checks = Checks::new(Initial::Up);
-        run(&mut checks, &[FAIL], Others::Available);
+        run(&mut checks, &[FAIL]);
         checks
     }
 
-    fn run(checks: &mut Checks, results: &[CheckResult], others: Others) -> Vec<HealthChange> {
+    fn run(checks: &mut Checks, results: &[CheckResult]) -> Vec<HealthChange> {
         results
             .iter()
-            .filter_map(|&result| checks.apply(&HealthSettings::default(), result, others))
+            .filter_map(|&result| checks.apply(&HealthSettings::default(), result))
             .collect()
     }
 
@@ -293,7 +289,7 @@ mod tests {
         for mut checks in [up(), down()] {
             let before = checks.verdict();
             let alternating = [PASS, FAIL].repeat(50);
-            assert_eq!(run(&mut checks, &alternating, Others::Available), []);
+            assert_eq!(run(&mut checks, &alternating), []);
             assert_eq!(checks.verdict(), before);
         }
     }
@@ -302,17 +298,10 @@ mod tests {
     fn scenario_19_a_cancelled_check_counts_nothing() {
         let mut checks = up();
         let cancelled = CheckResult::Cancelled;
-        assert_eq!(
-            run(
-                &mut checks,
-                &[FAIL, FAIL, cancelled, cancelled],
-                Others::Available
-            ),
-            []
-        );
+        assert_eq!(run(&mut checks, &[FAIL, FAIL, cancelled, cancelled]), []);
         assert_eq!(checks.row(), 2, "neither added nor forgotten");
         assert_eq!(
-            run(&mut checks, &[FAIL], Others::Available),
+            run(&mut checks, &[FAIL]),
             [HealthChange::Down(CheckFailure::Refused)]
         );
     }
@@ -320,11 +309,7 @@ mod tests {
     #[test]
     fn three_failures_take_it_out_and_two_passes_bring_it_back() {
         let mut checks = up();
-        let changes = run(
-            &mut checks,
-            &[FAIL, FAIL, FAIL, FAIL, PASS, PASS, PASS],
-            Others::Available,
-        );
+        let changes = run(&mut checks, &[FAIL, FAIL, FAIL, FAIL, PASS, PASS, PASS]);
         assert_eq!(
             changes,
             [HealthChange::Down(CheckFailure::Refused), HealthChange::Up]
@@ -336,16 +321,16 @@ mod tests {
         for (initial, used) in [(Initial::Up, true), (Initial::Checking, false)] {
             let mut checks = Checks::new(initial);
             assert_eq!(checks.verdict().is_used(), used);
-            assert_eq!(run(&mut checks, &[PASS], Others::Available), [HealthChange::Up]);
+            assert_eq!(run(&mut checks, &[PASS]), [HealthChange::Up]);
             let mut checks = Checks::new(initial);
             assert_eq!(
-                run(&mut checks, &[FAIL], Others::Available),
+                run(&mut checks, &[FAIL]),
                 [HealthChange::Down(CheckFailure::Refused)]
             );
         }
         let mut checks = down();
-        assert_eq!(run(&mut checks, &[PASS], Others::Available), []);
-        assert_eq!(run(&mut checks, &[PASS], Others::Available), [HealthChange::Up]);
+        assert_eq!(run(&mut checks, &[PASS]), []);
+        assert_eq!(run(&mut checks, &[PASS]), [HealthChange::Up]);
         assert_eq!(Initial::beside(Others::None), Initial::Up);
         assert_eq!(Initial::beside(Others::Available), Initial::Checking);
     }
@@ -353,7 +338,7 @@ mod tests {
     #[test]
     fn the_last_endpoint_fails_its_checks_like_any_other() {
         assert_eq!(
-            run(&mut up(), &[SLOW; 20], Others::None),
+            run(&mut up(), &[SLOW; 20]),
             [HealthChange::Down(CheckFailure::TimedOut)]
         );
     }
@@ -372,11 +357,11 @@ mod tests {
         let around = |(low, high): (f64, f64), middle: f64| low <= middle && middle <= high;
         let mut checks = up();
         assert!(around(seconds(&checks), 30.0));
-        run(&mut checks, &[FAIL], Others::Available);
+        run(&mut checks, &[FAIL]);
         assert!(around(seconds(&checks), 1.0));
-        run(&mut checks, &[FAIL, FAIL], Others::Available);
+        run(&mut checks, &[FAIL, FAIL]);
         assert!(around(seconds(&checks), 1.0));
-        run(&mut checks, &[PASS], Others::Available);
+        run(&mut checks, &[PASS]);
         assert!(around(seconds(&checks), 0.25));
     }
 
@@ -426,7 +411,7 @@ mod tests {
                     CheckResult::Failed(_) => (passes, failures) = (0, failures + 1),
                     CheckResult::Cancelled => {}
                 }
-                match checks.apply(&settings, result, Others::Available) {
+                match checks.apply(&settings, result) {
                     Some(HealthChange::Up) => prop_assert_eq!(passes, rise),
                     Some(HealthChange::Down(_)) => prop_assert_eq!(failures, fall),
                     None => {}

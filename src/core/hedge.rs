@@ -78,6 +78,7 @@ impl Hedge {
 
     /// Content of the budget, in thousandths of a hedge.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn budget(&self) -> u64 {
         self.credit.balance()
     }
@@ -182,6 +183,7 @@ impl HedgeCredit {
         false
     }
 
+    #[cfg(test)]
     fn balance(&self) -> u64 {
         // Ordering: Relaxed; for display.
         self.thousandths.load(Ordering::Relaxed)

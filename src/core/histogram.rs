@@ -58,22 +58,11 @@ impl Histogram {
 
     /// A copy of the present state.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn counts(&self) -> HistogramCounts {
         let mut counts = HistogramCounts::new();
         self.add_to(&mut counts);
         counts
-    }
-
-    /// The number of samples.
-    #[must_use]
-    pub(crate) fn count(&self) -> u64 {
-        self.counts().count()
-    }
-
-    /// The `q`-quantile, as [`HistogramCounts::quantile`].
-    #[must_use]
-    pub(crate) fn quantile(&self, q: f32) -> Option<Duration> {
-        self.counts().quantile(q)
     }
 
     fn add_to(&self, counts: &mut HistogramCounts) {
@@ -230,12 +219,6 @@ impl Rolling {
         }
         counts
     }
-
-    /// The `q`-quantile of the window before `now`, as [`HistogramCounts::quantile`].
-    #[must_use]
-    pub(crate) fn quantile(&self, q: f32, window: Duration, now: Moment) -> Option<Duration> {
-        self.counts(window, now).quantile(q)
-    }
 }
 
 impl Default for Rolling {
@@ -317,8 +300,8 @@ mod tests {
 
     #[test]
     fn nothing_seen_means_no_quantile() {
-        assert_eq!(Histogram::new().quantile(0.5), None);
-        assert_eq!(Rolling::new().quantile(0.5, WINDOW, at(100)), None);
+        assert_eq!(Histogram::new().counts().quantile(0.5), None);
+        assert_eq!(Rolling::new().counts(WINDOW, at(100)).quantile(0.5), None);
     }
 
     #[test]
@@ -327,9 +310,9 @@ mod tests {
         for millis in 1..=100 {
             histogram.record(ms(millis));
         }
-        assert_eq!(histogram.count(), 100);
+        assert_eq!(histogram.counts().count(), 100);
         for (q, truth) in [(0.0, 1), (0.5, 50), (0.95, 95), (1.0, 100)] {
-            let answer = histogram.quantile(q).unwrap();
+            let answer = histogram.counts().quantile(q).unwrap();
             assert!(close(answer, ms(truth)), "{q}: {answer:?}");
         }
     }
@@ -338,7 +321,7 @@ mod tests {
     fn the_longest_count_as_the_last_bucket() {
         let histogram = Histogram::new();
         histogram.record(Duration::MAX);
-        let answer = histogram.quantile(0.5).unwrap();
+        let answer = histogram.counts().quantile(0.5).unwrap();
         assert!((120..138).contains(&answer.as_secs()), "{answer:?}");
     }
 
@@ -348,7 +331,7 @@ mod tests {
         histogram.record(ms(5));
         histogram.record(ms(5));
         let mut sum = histogram.drain();
-        assert_eq!((sum.count(), histogram.count()), (2, 0));
+        assert_eq!((sum.count(), histogram.counts().count()), (2, 0));
         histogram.record(ms(50));
         let second = histogram.drain();
         sum.add(&second);
@@ -377,7 +360,10 @@ mod tests {
         rolling.record(ms(2), WINDOW, at(16));
         rolling.record(ms(3), WINDOW, at(31));
         assert_eq!(rolling.counts(WINDOW, at(31)).count(), 2);
-        assert!(close(rolling.quantile(0.0, WINDOW, at(31)).unwrap(), ms(2)));
+        assert!(close(
+            rolling.counts(WINDOW, at(31)).quantile(0.0).unwrap(),
+            ms(2)
+        ));
     }
 
     #[test]
@@ -459,7 +445,7 @@ mod tests {
             samples.sort_unstable();
             let rank = (f64::from(q) * samples.len() as f64).ceil().max(1.0) as usize;
             let truth = Duration::from_nanos(samples[rank - 1]);
-            let answer = histogram.quantile(q).unwrap();
+            let answer = histogram.counts().quantile(q).unwrap();
             prop_assert!(close(answer, truth), "{answer:?} for {truth:?}");
         }
 

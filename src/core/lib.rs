@@ -6,12 +6,13 @@
 //! time ([`Moment`]) and chance ([`Prng`]) passed in. The shell (package `bellwether`) performs what is decided.
 //!
 //! Any rule that could be wrong while every socket works belongs here. A clock, a source of randomness, a task, a socket,
-//! a file, a lock held across calls or a dependency never does. The crate has no dependencies, so the compiler enforces
-//! most of that; shared state is atomics, each with an `Ordering:` comment.
+//! a file or a lock held across calls never does. The crate may depend only on the few pure crates that
+//! `tests/architecture.rs` lists, which compute values from values. Shared state is atomics, each with an `Ordering:`
+//! comment.
 //!
 //! Reading order:
-//! * [`moment`], [`rng`], [`reason`], [`outcome`] and [`blame`] are the vocabulary; [`deadline`] and [`slow_start`] are
-//!   small.
+//! * [`moment`], [`rng`], [`reason`], [`outcome`], [`blame`] and [`operation`] are the vocabulary; [`deadline`] and
+//!   [`slow_start`] are small.
 //! * [`balance`] picks endpoints. [`turn`] applies the time limits of an exchange.
 //! * [`limit`], [`adaptive`], [`shed`] and [`rate`] make requests wait or refuse them, and [`breaker`] stops requests to
 //!   a failing service. [`overload`] limits the requests to a service that has more than it can answer in time. `fair` and
@@ -50,6 +51,7 @@ pub mod last_response;
 pub mod limit;
 pub mod mode;
 pub mod moment;
+pub mod operation;
 pub mod outcome;
 pub mod outlier;
 pub mod overload;

@@ -49,17 +49,6 @@ impl AttemptOutcome {
     }
 }
 
-impl Origin {
-    /// Name in events and explanations.
-    #[must_use]
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::Local => "local",
-            Self::Remote => "remote",
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -77,10 +66,6 @@ mod tests {
         assert_eq!(
             all.map(AttemptOutcome::name),
             ["success", "slow", "failure", "failure", "pushback", "ignored"]
-        );
-        assert_eq!(
-            [Origin::Local, Origin::Remote].map(Origin::name),
-            ["local", "remote"]
         );
     }
 }

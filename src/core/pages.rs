@@ -9,9 +9,8 @@ use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use crate::blame::LEAST_PATIENCE;
-use crate::breaker::{Traits, is_id};
 use crate::moment::Moment;
-use crate::rng::scramble;
+use crate::operation::OperationId;
 
 const SLOTS: usize = 128;
 /// Least time between two samples of quick responses.
@@ -27,32 +26,6 @@ const SLOWEST: u32 = 0xff0;
 const STEP: Duration = Duration::from_millis(250);
 /// The other bits are those of the page.
 const PAGE: u32 = !(DOUBT | SLOWEST);
-/// A bit of a page that neither a slot nor its index has: set if it [`is_plain`].
-const PLAIN: u32 = 0x800;
-
-/// A method and a path without its IDs, and the length of the query in parameters, because `?wait=30s` makes another page.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Page(pub(crate) u32);
-
-impl Page {
-    /// Page of a request.
-    #[must_use]
-    pub fn of(method: &str, path: &str, query: Option<&str>) -> Self {
-        let parameters = query.map_or(0, |query| query.split('&').count()) as u64;
-        let hash = scramble(Traits::of(method, path, ()).page().wrapping_add(parameters)) as u32;
-        Self(hash & !PLAIN | if is_plain(path, query) { PLAIN } else { 0 })
-    }
-
-    pub(crate) const fn is_plain(self) -> bool {
-        self.0 & PLAIN != 0
-    }
-}
-
-/// True if the request has neither an ID nor a query, which could make it far heavier than others for its page.
-#[must_use]
-pub(crate) fn is_plain(path: &str, query: Option<&str>) -> bool {
-    query.is_none() && !path.split('/').any(is_id)
-}
 
 /// Pages of one cluster, shared by all workers. Ordering: Relaxed throughout; a sample that loses a race is lost.
 #[derive(Debug, Default)]
@@ -69,14 +42,14 @@ pub struct QuickPages {
 impl QuickPages {
     /// Records a good response whose head came after `took`.
     #[inline]
-    pub fn record(&self, page: impl FnOnce() -> Page, took: Duration, now: Moment) {
+    pub fn record(&self, page: impl FnOnce() -> OperationId, took: Duration, now: Moment) {
         if took >= LEAST_PATIENCE || now.as_nanos() >= self.next_sample.load(Ordering::Relaxed) {
             self.sample(page(), took, now);
         }
     }
 
     #[cold]
-    fn sample(&self, Page(page): Page, took: Duration, now: Moment) {
+    fn sample(&self, OperationId(page): OperationId, took: Duration, now: Moment) {
         self.next_sample
             .store(now.plus(SAMPLE_AFTER).as_nanos(), Ordering::Relaxed);
         let slot = self.slot(page);
@@ -115,7 +88,7 @@ impl QuickPages {
 
     /// Records that a client gave up on a page. One that was never answered counts as slow until it is.
     #[cold]
-    pub(crate) fn abandoned(&self, page: Page) {
+    pub(crate) fn abandoned(&self, page: OperationId) {
         if self.slowest(page).is_none() {
             self.slot(page.0)
                 .store(page.0 & PAGE | SLOWEST, Ordering::Relaxed);
@@ -124,25 +97,25 @@ impl QuickPages {
 
     /// True if the latest responses for the page came within half of `waited`.
     #[must_use]
-    pub(crate) fn is_quicker(&self, page: Page, waited: Duration) -> bool {
+    pub(crate) fn is_quicker(&self, page: OperationId, waited: Duration) -> bool {
         self.slowest(page).is_some_and(|slowest| waited / 2 >= slowest)
     }
 
     /// True if the cluster has been serving this operation. Where new operations keep coming, as with names in paths, one that it
     /// does not know is routine too.
     #[must_use]
-    pub fn is_routine(&self, page: Page) -> bool {
+    pub fn is_routine(&self, page: OperationId) -> bool {
         self.slowest(page).is_some_and(|slowest| slowest < Duration::MAX)
             || self.known_in_a_row.load(Ordering::Relaxed) < FEW_NEW_PAGES
     }
 
     /// True if the page is known, and `waited` is no unusual time for it.
     #[must_use]
-    pub(crate) fn is_slow(&self, page: Page, waited: Duration) -> bool {
+    pub(crate) fn is_slow(&self, page: OperationId, waited: Duration) -> bool {
         self.slowest(page).is_some_and(|slowest| waited / 2 < slowest)
     }
 
-    fn slowest(&self, Page(page): Page) -> Option<Duration> {
+    fn slowest(&self, OperationId(page): OperationId) -> Option<Duration> {
         let slot = self.slots.get()?[page as usize % SLOTS].load(Ordering::Relaxed);
         (slot & PAGE == page & PAGE).then(|| match slot & SLOWEST {
             SLOWEST => Duration::MAX,
@@ -161,6 +134,7 @@ impl QuickPages {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::operation::is_plain;
 
     #[test]
     fn an_id_or_a_query_can_make_a_request_heavier_than_its_page() {
@@ -174,12 +148,12 @@ mod tests {
             let pages = QuickPages::default();
             for number in 0..100 {
                 pages.record(
-                    || Page::of("GET", &served(number), None),
+                    || OperationId::of("GET", &served(number), None),
                     Duration::ZERO,
                     Moment::ZERO.plus(SAMPLE_AFTER * number),
                 );
             }
-            pages.is_routine(Page::of("GET", path, None))
+            pages.is_routine(OperationId::of("GET", path, None))
         };
         let items = |number| format!("/items/{number}");
         let users = |number| format!("/users/name{number}x");
@@ -189,7 +163,7 @@ mod tests {
 
     #[test]
     fn a_page_that_no_client_has_waited_for_is_slow_until_it_is_answered() {
-        let (pages, page) = (QuickPages::default(), Page::of("GET", "/report", None));
+        let (pages, page) = (QuickPages::default(), OperationId::of("GET", "/report", None));
         let is_slow = |seconds| pages.is_slow(page, Duration::from_secs(seconds));
         assert!(!is_slow(1));
         pages.abandoned(page);
@@ -204,9 +178,14 @@ mod tests {
         let (pages, mut now) = (QuickPages::default(), Moment::ZERO);
         let mut record = |path, millis| {
             now = now.plus(SAMPLE_AFTER);
-            pages.record(|| Page::of("GET", path, None), Duration::from_millis(millis), now);
+            pages.record(
+                || OperationId::of("GET", path, None),
+                Duration::from_millis(millis),
+                now,
+            );
         };
-        let is_quick = |path, query| pages.is_quicker(Page::of("GET", path, query), Duration::from_secs(5));
+        let is_quick =
+            |path, query| pages.is_quicker(OperationId::of("GET", path, query), Duration::from_secs(5));
         assert!(!is_quick("/items/4711", None));
         record("/items/4711", 10);
         assert!(is_quick("/items/4712", None));

@@ -30,6 +30,36 @@ use std::time::Duration;
 use crate::moment::Moment;
 use crate::self_health::Score;
 
+/// Events that count as signs of life.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum SignsOfLife {
+    /// All of the following.
+    Any,
+    /// Answers to the proxy's own probes.
+    Probe,
+    /// Beats that the endpoint pushes.
+    Push,
+    /// Answers to requests.
+    Traffic,
+}
+
+impl SignsOfLife {
+    /// True if answers to requests count.
+    pub const fn hears_traffic(self) -> bool {
+        matches!(self, Self::Any | Self::Traffic)
+    }
+
+    /// True if pushed beats count.
+    pub const fn hears_beats(self) -> bool {
+        matches!(self, Self::Any | Self::Push)
+    }
+
+    /// True if answers to probes and to active checks count.
+    pub const fn hears_probes(self) -> bool {
+        matches!(self, Self::Any | Self::Probe)
+    }
+}
+
 /// Conditions on which a silent endpoint is suspected.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct PhiSettings {
@@ -192,12 +222,14 @@ impl Detector {
 
     /// Mean and standard deviation of the intervals, in seconds.
     #[must_use]
+    #[cfg(test)]
     pub(crate) const fn rhythm(&self) -> (f64, f64) {
         (self.mean, self.deviation)
     }
 
     /// Verdict of the last judgement.
     #[must_use]
+    #[cfg(test)]
     pub(crate) const fn liveness(&self) -> Liveness {
         self.liveness
     }

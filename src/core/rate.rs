@@ -216,16 +216,6 @@ pub struct RetryAfter {
     pub reset: Duration,
 }
 
-impl RetryAfter {
-    /// [`RetryAfter::wait`] for the header `Retry-After`: whole seconds, rounded up, at least one.
-    #[must_use]
-    pub(crate) fn seconds(&self) -> u64 {
-        self.wait
-            .as_secs()
-            .saturating_add(u64::from(self.wait.subsec_nanos() > 0))
-    }
-}
-
 /// A century in nanoseconds: far enough from the end of 64 bits for every sum in this file.
 const CENTURY: u64 = 100 * 365 * 86_400 * 1_000_000_000;
 
@@ -292,22 +282,9 @@ mod tests {
                 reset: ms(170)
             }
         );
-        assert_eq!(refused.seconds(), 1);
         assert!(bucket.take(&rate, at(100)).is_ok());
         assert!(!bucket.is_full(at(299)));
         assert!(bucket.is_full(at(300)));
-    }
-
-    #[test]
-    fn seconds_are_rounded_up() {
-        let after = |millis| RetryAfter {
-            wait: Duration::from_millis(millis),
-            reset: Duration::ZERO,
-        };
-        assert_eq!(
-            [1, 1000, 1001, 60_000].map(|millis| after(millis).seconds()),
-            [1, 1, 2, 60]
-        );
     }
 
     #[test]

@@ -112,12 +112,6 @@ impl SortedSamples {
         self.len
     }
 
-    /// True without samples.
-    #[must_use]
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.len == 0
-    }
-
     /// Least sample that at least `q` of all do not exceed; `None` without samples.
     #[must_use]
     pub(crate) fn quantile(&self, q: f64) -> Option<Duration> {
@@ -154,7 +148,7 @@ mod tests {
     #[test]
     fn the_last_ones_count_and_the_older_ones_are_gone() {
         let recent = Recent::new();
-        assert!(recent.view(ms(1000), at(0)).is_empty());
+        assert_eq!(recent.view(ms(1000), at(0)).len, 0);
         assert_eq!(recent.view(ms(1000), at(0)).quantile(0.9), None);
         for _ in 0..100 {
             recent.record(ms(10), at(1000));
@@ -177,7 +171,7 @@ mod tests {
             "the fast ones are too old"
         );
         recent.clear();
-        assert!(recent.view(ms(1000), at(1600)).is_empty());
+        assert_eq!(recent.view(ms(1000), at(1600)).len, 0);
     }
 
     #[test]

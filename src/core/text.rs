@@ -6,40 +6,27 @@
 use std::borrow::Cow;
 use std::str::Utf8Error;
 
-/// The text of a file in UTF-8 or UTF-16, without its byte-order mark.
+/// Continues a sentence about a text with a NUL byte, which is how UTF-16 without a byte-order mark looks when read as UTF-8.
+pub const HAS_NUL: &str = "has a NUL byte (save the file as UTF-8)";
+
+/// The text of a file in UTF-8, or in UTF-16 if a byte-order mark says so. Invalid bytes become U+FFFD.
+///
+/// This suits files whose comments may be in any encoding, such as bundles of certificates and lists of addresses.
+#[must_use]
+pub fn lossy(bytes: &[u8]) -> Cow<'_, str> {
+    encoding_rs::UTF_8.decode(bytes).0
+}
+
+/// Like [`lossy`], for files in which every byte matters.
 ///
 /// # Errors
-/// Returned for bytes that are neither UTF-8 nor UTF-16.
+/// Returned if any byte is invalid. The error names the first byte that is not UTF-8.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, Utf8Error> {
-    match utf8(bytes) {
-        Cow::Borrowed(bytes) => std::str::from_utf8(bytes).map(Cow::Borrowed),
-        Cow::Owned(bytes) => String::from_utf8(bytes)
-            .map(Cow::Owned)
-            .map_err(|error| error.utf8_error()),
+    match encoding_rs::UTF_8.decode(bytes) {
+        (text, _, false) => Ok(text),
+        // `encoding_rs` does not say where the error is.
+        (_, _, true) => str::from_utf8(bytes).map(Cow::Borrowed),
     }
-}
-
-/// Like [`decode`], for files that may contain other bytes too, such as bundles of certificates with remarks in any
-/// encoding. Bytes that are neither UTF-8 nor UTF-16 stay as they are.
-#[must_use]
-pub fn utf8(bytes: &[u8]) -> Cow<'_, [u8]> {
-    match bytes {
-        [0xef, 0xbb, 0xbf, rest @ ..] => Cow::Borrowed(rest),
-        [0xff, 0xfe, rest @ ..] => wide(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, u16::from_be_bytes),
-        // Without a mark: texts begin with an ASCII character, and none has a zero byte.
-        [1..=0x7f, 0, ..] => wide(bytes, u16::from_le_bytes),
-        [0, 1..=0x7f, ..] => wide(bytes, u16::from_be_bytes),
-        _ => Cow::Borrowed(bytes),
-    }
-}
-
-fn wide(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Cow<'_, [u8]> {
-    let (pairs, _half) = bytes.as_chunks::<2>();
-    let text: String = char::decode_utf16(pairs.iter().map(|pair| unit(*pair)))
-        .map(|found| found.unwrap_or(char::REPLACEMENT_CHARACTER))
-        .collect();
-    Cow::Owned(text.into_bytes())
 }
 
 /// The secret without the line breaks at its end.
@@ -52,10 +39,9 @@ pub fn secret(text: &str) -> &str {
 mod tests {
     use super::*;
 
-    fn utf16(text: &str, mark: bool, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
-        let mark = mark.then_some('\u{feff}');
-        let text: String = mark.into_iter().chain(text.chars()).collect();
-        text.encode_utf16().flat_map(bytes).collect()
+    fn utf16(text: &str, bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
+        let marked = format!("\u{feff}{text}");
+        marked.encode_utf16().flat_map(bytes).collect()
     }
 
     #[test]
@@ -64,10 +50,8 @@ mod tests {
         let ways = [
             text.as_bytes().to_vec(),
             [b"\xef\xbb\xbf", text.as_bytes()].concat(),
-            utf16(text, true, u16::to_le_bytes),
-            utf16(text, true, u16::to_be_bytes),
-            utf16(text, false, u16::to_le_bytes),
-            utf16(text, false, u16::to_be_bytes),
+            utf16(text, u16::to_le_bytes),
+            utf16(text, u16::to_be_bytes),
         ];
         for way in ways {
             assert_eq!(decode(&way).as_deref(), Ok(text), "{way:?}");
@@ -79,7 +63,13 @@ mod tests {
     fn other_encodings_are_refused_where_they_show() {
         let other = b"caf\xe9 ";
         assert_eq!(decode(other).map_err(|error| error.valid_up_to()), Err(3));
-        assert_eq!(*utf8(other), *other);
+        assert_eq!(lossy(other), "caf\u{fffd} ");
+        assert!(decode(b"\xff\xfea\0b").is_err(), "half a character of UTF-16");
+    }
+
+    #[test]
+    fn utf_16_without_a_mark_is_not_guessed() {
+        assert_eq!(lossy(b"a\0b\0"), "a\0b\0");
     }
 
     #[test]

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::fs;
 use std::time::Duration;
 
+use bellwether_core::backoff::exponential;
 use bellwether_remote::link::protocol::first_error;
 use bellwether_remote::link::traffic::TrafficReport;
 use bellwether_remote::link::{Files, Folder, Link};
@@ -158,7 +159,7 @@ struct Controller<'a> {
     replica: Replica,
     connection: Option<Connection>,
     /// After the next failure.
-    pause: Duration,
+    failures: u32,
     problem: Problem,
 }
 
@@ -169,7 +170,7 @@ impl<'a> Controller<'a> {
             tls: Connector::new(&options.authority)?,
             replica: Replica::Any,
             connection: None,
-            pause: PAUSE,
+            failures: 0,
             problem: Problem::default(),
         })
     }
@@ -195,7 +196,7 @@ impl<'a> Controller<'a> {
         }
         if answer.is_ok() {
             self.problem.end();
-            self.pause = PAUSE;
+            self.failures = 0;
         }
         match (answer, self.replica) {
             (Ok(Answer::Changed { version, texts }), _) => return Some((version, texts)),
@@ -212,8 +213,8 @@ impl<'a> Controller<'a> {
                 let address = &self.options.controller;
                 self.problem
                     .report(format!("no files from the controller at {address}: {error}"));
-                sleep(self.pause).await;
-                self.pause = (self.pause * 2).min(MAX_PAUSE);
+                sleep(exponential(PAUSE, self.failures, MAX_PAUSE)).await;
+                self.failures = self.failures.saturating_add(1);
             }
         }
         None

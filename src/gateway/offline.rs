@@ -47,7 +47,7 @@ pub(crate) fn run(options: &Options) -> Result<ExitCode> {
     for file in &options.files {
         let text = read(file).context(format_args!("cannot read {}", file.display()))?;
         let found = objects
-            .read_and_report(&text)
+            .read_manifests(&text)
             .map_err(|error| format!("{}: {error}", file.display()))?;
         if found.objects == 0 {
             // As after a `kubectl` that has failed: the other files alone would pass.

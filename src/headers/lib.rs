@@ -8,6 +8,7 @@
 //! Invariant: every listed line is `name: value\r\n`, with a token as the name and no control byte but the tab in the value.
 
 pub mod cookie;
+pub mod date;
 mod flags;
 mod lines;
 mod map;

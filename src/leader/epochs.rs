@@ -8,13 +8,12 @@
 //! without it the proxy could not keep the configured guarantees.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
-use std::io::{self, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::{fs, io};
 
 use bellwether_consistency::group::state::Durable;
+use bellwether_net::file::replace;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
@@ -108,27 +107,6 @@ impl Epochs {
         }
         kept
     }
-}
-
-/// Replaces a file atomically and durably. **Blocks** on the disk.
-///
-/// # Errors
-/// The file cannot be written. The previous one still exists.
-pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(".new");
-    let beside = PathBuf::from(beside);
-    let mut file = File::options()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&beside)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    fs::rename(&beside, path)?;
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    File::open(folder.unwrap_or(Path::new(".")))?.sync_all()
 }
 
 #[cfg(test)]

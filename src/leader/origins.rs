@@ -12,7 +12,6 @@ use bellwether_core::Moment;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
-use super::epochs;
 use bellwether_cluster::Cluster;
 use bellwether_cluster::group::database::DATABASE_LABEL;
 use bellwether_cluster::group::registry::RegistryPlace;
@@ -130,7 +129,7 @@ impl Origins {
             clusters: self.all(),
         };
         if file.clusters != *saved {
-            epochs::replace(path, &serde_json::to_vec(&file)?)?;
+            bellwether_net::file::replace(path, &serde_json::to_vec(&file)?)?;
             *saved = file.clusters;
         }
         Ok(())

@@ -3,9 +3,9 @@
 //! Invariant: different texts give different header values, and no element of a list becomes two.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
 
 use http::HeaderValue;
+use percent_encoding::percent_encode_byte;
 use serde_json::Value;
 
 use super::jwt::BearerToken;
@@ -63,7 +63,7 @@ fn escaped(text: &str) -> String {
         if is_inner_space || (byte.is_ascii_graphic() && byte != b'%') {
             out.push(char::from(byte));
         } else {
-            let _infallible = write!(out, "%{byte:02X}");
+            out.push_str(percent_encode_byte(byte));
         }
     }
     out

@@ -162,12 +162,7 @@ impl DirectResponse {
         self.status
     }
 
-    /// Creates the response to a request with these fields.
-    pub fn response(&self, request: &Headers, values: &TemplateValues<'_>) -> Response<Bytes> {
-        self.response_with(request, values, RequestValues::none())
-    }
-
-    /// Fields that [`Self::response_with`] needs.
+    /// Fields that [`Self::response`] needs.
     pub fn request_fields(&self) -> impl Iterator<Item = &RequestField> {
         let body = match &self.body {
             DirectBody::Filled(template) => Some(template),
@@ -178,9 +173,9 @@ impl DirectResponse {
             .chain(self.headers.request_fields())
     }
 
-    /// Creates the response, with the values of further fields.
+    /// Creates the response to a request with these fields.
     #[must_use]
-    pub fn response_with(
+    pub fn response(
         &self,
         request: &Headers,
         values: &TemplateValues<'_>,
@@ -206,7 +201,7 @@ impl DirectResponse {
             .get(header::CONTENT_TYPE)
             .filter(|_| grpc::is_grpc(request))
             .cloned();
-        self.headers.apply_with(response.headers_mut(), values, more);
+        self.headers.apply(response.headers_mut(), values, more);
         if let Some(grpc_type) = grpc_type {
             response.headers_mut().insert(header::CONTENT_TYPE, grpc_type);
         }
@@ -225,7 +220,7 @@ mod tests {
     fn an_answer_is_what_the_file_says() {
         let content = DirectContent::Text("hello {client_ip}\n");
         let answer = DirectResponse::compile(503, &content, [("X-Route", "{route}")], None).unwrap();
-        let response = answer.response(&Headers::new(), &values());
+        let response = answer.response(&Headers::new(), &values(), RequestValues::none());
         assert_eq!(response.status(), 503);
         assert_eq!(response.headers()["content-type"], "text/plain; charset=utf-8");
         assert_eq!(response.headers()["x-route"], "orders");
@@ -236,7 +231,9 @@ mod tests {
             [("content-type", "text/html")],
             None,
         );
-        let response = html.unwrap().response(&Headers::new(), &values());
+        let response = html
+            .unwrap()
+            .response(&Headers::new(), &values(), RequestValues::none());
         assert_eq!(response.headers()["content-type"], "text/html");
         assert_eq!(response.body(), "{x}");
     }
@@ -250,7 +247,7 @@ mod tests {
             let headers = [("content-type", "text/html")];
             DirectResponse::compile(status, &content, headers, grpc_status)
                 .unwrap()
-                .response(&call, &values())
+                .response(&call, &values(), RequestValues::none())
         };
         let response = of(503, None);
         assert_eq!(response.status(), 200);

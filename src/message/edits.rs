@@ -130,7 +130,7 @@ impl HeaderEdits {
         }
     }
 
-    /// Fields that [`Self::apply_with`] needs.
+    /// Fields that [`Self::apply`] needs.
     pub fn request_fields(&self) -> impl Iterator<Item = &RequestField> {
         let templates = self
             .set
@@ -144,17 +144,7 @@ impl HeaderEdits {
     }
 
     /// Applies the edits.
-    pub(crate) fn apply(&self, headers: &mut impl AnyHeaders, values: &TemplateValues<'_>) {
-        self.apply_with(headers, values, RequestValues::none());
-    }
-
-    /// Applies the edits, with the values of further fields.
-    pub fn apply_with(
-        &self,
-        headers: &mut impl AnyHeaders,
-        values: &TemplateValues<'_>,
-        more: &RequestValues,
-    ) {
+    pub fn apply(&self, headers: &mut impl AnyHeaders, values: &TemplateValues<'_>, more: &RequestValues) {
         for name in &self.remove {
             headers.remove(name);
         }
@@ -257,7 +247,7 @@ mod tests {
                 HeaderValue::from_static(value),
             );
         }
-        edits.apply(&mut headers, &values());
+        edits.apply(&mut headers, &values(), RequestValues::none());
         assert_eq!(headers.to_map()["x-request-id"], "01J9Z3");
         assert_eq!(headers.get_all("x-fixed").collect::<Vec<_>>(), ["1"]);
         assert_eq!(
@@ -304,6 +294,7 @@ mod tests {
                 tls_peer: " CN=a ",
                 ..values()
             },
+            RequestValues::none(),
         );
         assert_eq!(headers.to_map()["x-fixed"], "1");
         assert_eq!(headers.to_map()["x-where"], "ledger");
@@ -320,6 +311,7 @@ mod tests {
                 tls_peer: "CN=a\r\nevil: 1",
                 ..values()
             },
+            RequestValues::none(),
         );
         assert_eq!(headers.to_map()["x-peer"], "CN=a??evil: 1");
     }

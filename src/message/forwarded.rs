@@ -451,11 +451,6 @@ impl Hop {
         self.trust
     }
 
-    /// Address of the peer.
-    pub(crate) const fn peer(&self) -> IpAddr {
-        self.address
-    }
-
     /// Scheme of the connection.
     pub const fn scheme(&self) -> Scheme {
         self.scheme
@@ -709,7 +704,7 @@ mod tests {
     /// The fields as the service sees them.
     fn write(hop: &Hop, headers: &mut Headers, host: &str) {
         let mut added = Headers::new();
-        let client = trusted().client_ip(hop.peer(), headers);
+        let client = trusted().client_ip(hop.address, headers);
         hop.write(headers, &mut added, &host.parse::<HeaderValue>().unwrap(), client);
         headers.append_all(&added);
     }
@@ -861,7 +856,7 @@ mod tests {
         let scheme = |trust, list: &[(&'static str, &str)]| {
             let hop = Hop::new(ip("10.0.0.1"), Scheme::Http, 80, trust);
             let headers = fields(list);
-            hop.client_scheme(&headers, trusted().client_ip(hop.peer(), &headers))
+            hop.client_scheme(&headers, trusted().client_ip(hop.address, &headers))
         };
         for (list, expected) in [
             (&[][..], Scheme::Http),

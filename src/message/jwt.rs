@@ -130,7 +130,7 @@ fn rsa_parameters(algorithm: &str) -> Option<&'static RsaParameters> {
 impl IssuerKeys {
     /// Parses a key set, without the keys that cannot be used. None if the text is not a key set.
     pub fn parse(json: &[u8]) -> Option<Self> {
-        let set: Value = serde_json::from_slice(&bellwether_core::text::utf8(json)).ok()?;
+        let set: Value = serde_json::from_str(&bellwether_core::text::decode(json).ok()?).ok()?;
         let keys = set["keys"].as_array()?.iter().filter_map(IssuerKey::parse);
         Some(Self {
             current: ArcSwap::from_pointee(keys.collect()),

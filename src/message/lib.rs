@@ -5,6 +5,7 @@
 
 pub mod claims;
 pub mod compression;
+pub mod conditions;
 pub mod cookie;
 pub mod cors;
 pub mod deadline;

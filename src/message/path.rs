@@ -23,6 +23,7 @@
 //!
 //! Invariant: `normalise` is idempotent.
 
+use percent_encoding::percent_encode_byte;
 use std::borrow::Cow;
 
 /// Reason why a path or query is refused.
@@ -274,16 +275,9 @@ fn respell(path: &str) -> Result<String, PathError> {
             }
             byte => byte,
         };
-        push_escape(&mut out, escaped);
+        out.push_str(percent_encode_byte(escaped));
     }
     Ok(out)
-}
-
-pub(super) fn push_escape(out: &mut String, byte: u8) {
-    out.push('%');
-    for digit in [byte >> 4, byte & 15] {
-        out.push(b"0123456789ABCDEF"[digit as usize] as char);
-    }
 }
 
 /// The normalised path that names a file or folder below a root.
@@ -294,7 +288,7 @@ pub fn of_file_name(name: &str) -> String {
     for byte in name.bytes() {
         match is_plain_byte(byte) {
             true => path.push(byte as char),
-            false => push_escape(&mut path, byte),
+            false => path.push_str(percent_encode_byte(byte)),
         }
     }
     path

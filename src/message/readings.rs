@@ -6,7 +6,8 @@
 //!
 //! Invariant: no reading of a path that [`super::path::normalise`] accepts has a dot segment.
 
-use super::path::{escape, is_plain_byte, push_escape};
+use super::path::{escape, is_plain_byte};
+use percent_encoding::percent_encode_byte;
 
 /// Greatest number of readings about which a login service is asked.
 pub const MAX_FOR_LOGIN: usize = 16;
@@ -119,9 +120,9 @@ fn decoded(path: &str, extent: Decoding) -> Option<String> {
         };
         match byte {
             b'\\' if extent >= Decoding::Backslashes => out.push('/'),
-            b'/' if extent < Decoding::Slashes => push_escape(&mut out, byte),
+            b'/' if extent < Decoding::Slashes => out.push_str(percent_encode_byte(byte)),
             _ if is_plain_byte(byte) => out.push(char::from(byte)),
-            _ => push_escape(&mut out, byte),
+            _ => out.push_str(percent_encode_byte(byte)),
         }
         out.push_str(&part[part.len() - rest.len()..]);
     }

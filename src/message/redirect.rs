@@ -8,13 +8,11 @@
 
 use std::borrow::Cow;
 
-use bytes::Bytes;
-use http::{Response, StatusCode};
+use http::StatusCode;
 
 use super::escape::{Syntax, split_port};
 use super::forwarded::Scheme;
 use super::path::{self, PathError, Spellings};
-use super::reply;
 use super::request_field::{RequestField, RequestValues};
 use super::rewrite::{RewriteError, RewriteRegex, append_query, cut, replace_prefix};
 use super::template::{Template, TemplateField, TemplateValues, UnknownField};
@@ -214,7 +212,7 @@ impl Redirect {
         })
     }
 
-    /// Fields that [`Self::location_with`] needs.
+    /// Fields that [`Self::location`] needs.
     pub fn request_fields(&self) -> impl Iterator<Item = &RequestField> {
         let templates = match &self.path {
             PathTo::Url(url) => [Some(&url.origin), Some(&url.rest)],
@@ -239,17 +237,8 @@ impl Redirect {
 
     /// Creates the address for `location`. `None` for a request without a host, when only a complete address would lead
     /// elsewhere.
-    pub(crate) fn location(
-        &self,
-        asked: &RedirectedRequest<'_>,
-        values: &TemplateValues<'_>,
-    ) -> Option<String> {
-        self.location_with(asked, values, RequestValues::none())
-    }
-
-    /// The same, with the values of further fields.
     #[must_use]
-    pub fn location_with(
+    pub fn location(
         &self,
         asked: &RedirectedRequest<'_>,
         values: &TemplateValues<'_>,
@@ -299,15 +288,6 @@ impl Redirect {
     pub const fn status(&self) -> StatusCode {
         self.status
     }
-
-    /// Creates the response; `None` as for [`Redirect::location`].
-    pub(crate) fn response(
-        &self,
-        asked: &RedirectedRequest<'_>,
-        values: &TemplateValues<'_>,
-    ) -> Option<Response<Bytes>> {
-        Some(reply::redirect(self.status, &self.location(asked, values)?))
-    }
 }
 
 #[cfg(test)]
@@ -329,7 +309,7 @@ mod tests {
     fn to(settings: &RedirectSettings<'_>) -> String {
         Redirect::compile(settings)
             .unwrap()
-            .location(&ASKED, &values())
+            .location(&ASKED, &values(), RequestValues::none())
             .unwrap()
     }
 
@@ -397,7 +377,10 @@ mod tests {
                 path: Some("/ui/#/home?a"),
                 ..Default::default()
             });
-            let location = redirect.unwrap().location(&ASKED, &values).unwrap();
+            let location = redirect
+                .unwrap()
+                .location(&ASKED, &values, RequestValues::none())
+                .unwrap();
             assert_eq!(location, format!("{expected}/ui/?q=%20#/home?a"));
         }
     }
@@ -416,7 +399,9 @@ mod tests {
             query: Some("q=\"<b>\""),
             ..ASKED
         };
-        let location = redirect.unwrap().location(&asked, &values());
+        let location = redirect
+            .unwrap()
+            .location(&asked, &values(), RequestValues::none());
         // A field holds no more than ASCII.
         assert_eq!(
             location.as_deref(),
@@ -432,8 +417,11 @@ mod tests {
             ..ASKED
         };
         let values = TemplateValues { host: "", ..values() };
-        let to =
-            |settings: RedirectSettings<'_>| Redirect::compile(&settings).unwrap().location(&asked, &values);
+        let to = |settings: RedirectSettings<'_>| {
+            Redirect::compile(&settings)
+                .unwrap()
+                .location(&asked, &values, RequestValues::none())
+        };
         let path = |path| RedirectSettings {
             path: Some(path),
             ..Default::default()
@@ -477,7 +465,9 @@ mod tests {
             query: None,
             ..ASKED
         };
-        let location = redirect.unwrap().location(&asked, &values());
+        let location = redirect
+            .unwrap()
+            .location(&asked, &values(), RequestValues::none());
         assert_eq!(location.as_deref(), Some("http://[::1]/x"));
     }
 
@@ -488,7 +478,10 @@ mod tests {
             ..Default::default()
         })
         .unwrap();
-        let response = redirect.response(&ASKED, &values()).unwrap();
+        let location = redirect
+            .location(&ASKED, &values(), RequestValues::none())
+            .unwrap();
+        let response = super::super::reply::redirect(redirect.status, &location);
         assert_eq!(response.status(), 308);
         assert_eq!(response.headers()["location"], "http://shop.example:8080/x?q=%20");
         for (settings, why) in [

@@ -151,13 +151,6 @@ impl UserFile {
         (file, bad)
     }
 
-    /// Takes over the right passwords that an earlier version of the file remembers, for users whose line is the same.
-    pub(crate) fn inherit(&mut self, before: &Self) {
-        self.key = before.key.clone();
-        let users = Users::after(self.current.load().by_name.clone(), &before.current.load());
-        self.current.store(users);
-    }
-
     /// Puts the users of these files in force for everybody who refers to this one. Of two lines for a user, the later counts. No
     /// password may have been verified with those files, because they remember results under another key.
     pub fn replace(&self, files: &[&Self]) {
@@ -238,6 +231,8 @@ fn flaw_of_name(name: &str) -> Option<&'static str> {
         |character: char| character.is_control() || matches!(character, '\u{200b}' | '\u{2060}' | '\u{feff}');
     if name.contains(char::REPLACEMENT_CHARACTER) {
         Some("has a name that is not UTF-8")
+    } else if name.contains('\0') {
+        Some(bellwether_core::text::HAS_NUL)
     } else if name.contains(is_invisible) || name.ends_with(char::is_whitespace) {
         Some("has an invisible character in its name, or a blank after it")
     } else if name.starts_with([',', ';', '"', '|']) {
@@ -287,10 +282,10 @@ mod tests {
         });
         let before = UserFile::parse(&format!("ada:{SECRET}\nbob:{SECRET}\neve:{SECRET}"), b"one").unwrap();
         assert!(logins.iter().all(|login| before.verify(login)));
-        let mut after = UserFile::parse(&format!("ada:{SECRET}\nbob:{CHANGED}"), b"two").unwrap();
-        after.inherit(&before);
+        let after = UserFile::parse(&format!("ada:{SECRET}\nbob:{CHANGED}"), b"two").unwrap();
+        before.replace(&[&after]);
         assert_eq!(
-            logins.map(|login| after.remembered(&login)),
+            logins.map(|login| before.remembered(&login)),
             [Some(true), None, None]
         );
     }

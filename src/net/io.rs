@@ -3,8 +3,8 @@
 //! An enum and not a `Box<dyn …>`, because nearly every stream is a plain TCP socket, which then costs neither an allocation nor
 //! an indirect call; TLS is boxed, so that an idle plain connection does not pay for its size. Bytes that were read too early
 //! (after a PROXY header, during protocol detection, while watching an idle connection) are put back with [`Io::prefixed`]; the
-//! first read past them removes the layer again. Invariant: no method loses bytes; bytes read by [`Io::idle_state`] and
-//! [`Io::readable`] are put back.
+//! first read past them removes the layer again. Invariant: no method loses bytes; bytes read by [`Io::idle_state`] are
+//! put back.
 
 use std::fmt;
 use std::future::poll_fn;
@@ -319,37 +319,6 @@ impl Io {
         drop(self.lowest().as_tcp().map(|stream| limit(stream.into())));
     }
 
-    /// Waits until a read would return something: data, the end, or an error.
-    ///
-    /// For connections that wait between requests without a buffer. Cancel safe.
-    ///
-    /// # Errors
-    /// A broken TLS session or a failed socket; for a socket the next read would return the same error.
-    pub(crate) async fn readable(&mut self) -> io::Result<()> {
-        match &self.0 {
-            IoKind::Tcp(stream) => return stream.readable().await,
-            IoKind::Unix(stream) => return stream.readable().await,
-            IoKind::Prefixed(_) | IoKind::Reset(_) => return Ok(()),
-            IoKind::TlsServer(_)
-            | IoKind::TlsClient(_)
-            | IoKind::Boxed(_)
-            | IoKind::Drilled(_)
-            | IoKind::Gone => {}
-        }
-        let mut byte = [0; 1];
-        let read = poll_fn(|cx| {
-            let mut buffer = ReadBuf::new(&mut byte);
-            Pin::new(&mut *self)
-                .poll_read(cx, &mut buffer)
-                .map_ok(|()| buffer.filled().len())
-        })
-        .await?;
-        if read == 1 {
-            self.put_back(Bytes::copy_from_slice(&byte));
-        }
-        Ok(())
-    }
-
     /// Reads once, without waiting and without leaving a waker.
     fn read_now(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(bytes);
@@ -637,7 +606,7 @@ mod tests {
         let (mut client, mut server) = tcp_pair().await;
         assert_eq!(server.idle_state(), IdleState::Quiet);
         client.write_all(b"unasked").await.unwrap();
-        server.readable().await.unwrap();
+        server.as_tcp().unwrap().readable().await.unwrap();
         assert_eq!(server.idle_state(), IdleState::Readable);
         let mut text = [0; 7];
         server.read_exact(&mut text).await.unwrap();
@@ -649,7 +618,7 @@ mod tests {
     async fn an_idle_socket_says_when_the_peer_left() {
         let (client, mut server) = tcp_pair().await;
         drop(client);
-        server.readable().await.unwrap();
+        server.as_tcp().unwrap().readable().await.unwrap();
         assert_eq!(server.idle_state(), IdleState::Closed);
 
         let (client, mut server) = memory::pair(8);
@@ -673,16 +642,6 @@ mod tests {
             assert_eq!(client.read_to_end(&mut text).await.is_ok(), has_ended);
             assert_eq!(text, b"half");
         }
-    }
-
-    #[tokio::test]
-    async fn waiting_for_a_boxed_stream_keeps_the_byte_it_read() {
-        let (mut client, mut server) = memory::pair(8);
-        client.write_all(b"ab").await.unwrap();
-        server.readable().await.unwrap();
-        let mut text = [0; 2];
-        server.read_exact(&mut text).await.unwrap();
-        assert_eq!(&text, b"ab");
     }
 
     #[test]

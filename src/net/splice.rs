@@ -172,9 +172,9 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let mut peer = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
         peer.write_all(bytes).await.unwrap();
-        let mut io = Io::from(listener.accept().await.unwrap().0);
-        io.readable().await.unwrap();
-        (io, peer)
+        let stream = listener.accept().await.unwrap().0;
+        stream.readable().await.unwrap();
+        (Io::from(stream), peer)
     }
 
     #[tokio::test]

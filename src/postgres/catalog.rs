@@ -259,21 +259,6 @@ impl Catalog {
         *marks != before
     }
 
-    /// Adds a row of [`Self::QUERY`].
-    pub fn add(&mut self, kind: &str, name: &str, marks: u8) {
-        self.version = self
-            .version
-            .wrapping_add(xxh3_64(format!("{kind} {marks} {name}").as_bytes()));
-        self.generation = self.version;
-        let of = |bit: u8, effects| if marks & bit == 0 { 0 } else { effects };
-        self.mark(
-            kind,
-            name,
-            of(1, DIFFERS) | of(2, TIMED) | of(4, HIDDEN),
-            of(8, HIDDEN),
-        );
-    }
-
     pub(crate) fn of_name(&self, name: &[u8]) -> Marks {
         self.names.get(name).copied().unwrap_or(Marks {
             called: UNKNOWN,

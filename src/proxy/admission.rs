@@ -137,7 +137,7 @@ impl Admission<'_> {
         };
         let _queued = Queued::new(cluster, worker, since);
         let gate = cluster.state.gate();
-        let waiting = gate.wait_fairly(self.flow(), options, wheel, || match self.later() {
+        let waiting = gate.wait(self.flow(), options, wheel, || match self.later() {
             _ if self.is_held_back() => {
                 gate.shares().hold_back(self.flow());
                 None
@@ -217,7 +217,7 @@ impl Admission<'_> {
         let now = worker.tools.wheel.recent();
         named
             .and_then(|index| cluster.enter_at(index, ask, now))
-            .unwrap_or_else(|| cluster.enter_for(operation, ask, now, &mut worker.rng.borrow_mut()))
+            .unwrap_or_else(|| cluster.enter(operation, ask, now, &mut worker.rng.borrow_mut()))
     }
 
     /// Mode of the adaptive limit, if that is in the way. It does not apply to streams and connections.

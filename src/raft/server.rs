@@ -55,7 +55,7 @@ async fn connection(
 ) -> Result<(), String> {
     let tls = || Arc::clone(&settings.borrow().tls);
     let handshake = async {
-        let (io, info) = tls().accept(io).await.map_err(text)?;
+        let (io, info) = tls().accept(io, None).await.map_err(text)?;
         let mut builder = h2::server::Builder::new();
         builder
             .max_concurrent_streams(MAX_STREAMS)

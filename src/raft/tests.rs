@@ -225,7 +225,7 @@ fn settings(file: &Path) -> VoterSettings {
         name: "a".to_owned(),
         address: "127.0.0.1:0".parse().unwrap(),
         file: file.to_owned(),
-        tls: Arc::new(ServerTls::load(&server).unwrap()),
+        tls: Arc::new(ServerTls::load(&server, &bellwether_net::tls::ClientRules::default(), None).unwrap()),
         raft: RaftSettings {
             fleet: "default".to_owned(),
             voters: [].into(),

@@ -42,8 +42,11 @@ impl Voter {
         VoterFile::open(&settings.file, &settings.name).map(drop)
     }
 
-    /// Like [`Self::start`], and also returns the thread, which ends when the voter is dropped.
-    pub fn start_joinable(
+    /// Starts the voter, which calls `on_change` from its thread. Also returns that thread, which ends when the voter is dropped.
+    ///
+    /// # Errors
+    /// The system has no thread or descriptor left.
+    pub fn start(
         settings: VoterSettings,
         socket: BoundSocket,
         on_change: Box<dyn FnMut(&VoterChange) + Send>,

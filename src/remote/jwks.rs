@@ -173,14 +173,14 @@ impl JwksSource {
             }
             status => return Err(format!("the response is {status}")),
         }
-        let body = bellwether_core::text::utf8(response.body());
+        let body = bellwether_core::text::lossy(response.body());
         let keys = IssuerKeys::parse(response.body()).ok_or_else(|| {
-            let fault = match serde_json::from_slice::<serde::de::IgnoredAny>(&body) {
+            let fault = match serde_json::from_str::<serde::de::IgnoredAny>(&body) {
                 Ok(_) => "has no `keys`",
                 Err(_) => "is not JSON",
             };
             format!("the response {fault}; the right address is the issuer's `jwks_uri`")
         })?;
-        Ok((keys, String::from_utf8_lossy(&body).into()))
+        Ok((keys, body.into()))
     }
 }

@@ -7,7 +7,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use bellwether_core::text::utf8;
+use bellwether_core::text::lossy;
 use http::header::{ACCEPT, AUTHORIZATION};
 use http::{HeaderValue, Request};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -135,7 +135,7 @@ async fn text(file: &Path) -> Result<String, String> {
         return Err(format!("{}: larger than 1 MiB", file.display()));
     }
     match tokio::fs::read(file).await {
-        Ok(bytes) => Ok(String::from_utf8_lossy(&utf8(&bytes)).trim().to_owned()),
+        Ok(bytes) => Ok(lossy(&bytes).trim().to_owned()),
         Err(error) => Err(format!("{}: {error}", file.display())),
     }
 }

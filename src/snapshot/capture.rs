@@ -5,14 +5,13 @@
 //!
 //! Invariant: clients choose the destinations, so no metric has one as a label, and only a limited number are kept.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use http::HeaderValue;
-use parking_lot::Mutex;
 
 use crate::allow::AllowedNetworks;
 use crate::compile::{CompileContext, address};
@@ -30,6 +29,7 @@ use bellwether_core::balance::{BalancePolicy, Balancer, MemberSpec};
 use bellwether_core::retry::RetryOn;
 use bellwether_core::written::WrittenKeys;
 use bellwether_message::edits::HeaderEdits;
+use bellwether_net::lru::Lru;
 use bellwether_net::tls::Sidecar;
 use bellwether_net::{Address, capture};
 use bellwether_telemetry::{ClusterMetrics, EndpointMetrics};
@@ -37,7 +37,7 @@ use bellwether_telemetry::{ClusterMetrics, EndpointMetrics};
 /// Name of the route and of the cluster of passed traffic.
 pub const PASSED: &str = "(original destination)";
 
-/// Number of destinations whose connections can be reused by other clients.
+/// Number of destinations whose connections can be reused by other clients. An evicted one keeps its open connections.
 const MAX_DESTINATIONS: usize = 256;
 
 /// Settings of a listener with `original_destination`.
@@ -61,7 +61,7 @@ pub struct Capture {
     pub cluster_metrics: Arc<ClusterMetrics>,
     pub endpoint_metrics: Arc<EndpointMetrics>,
     /// Locked once per connection and snapshot.
-    pub destinations: Mutex<HashMap<(SocketAddr, Sidecar), Arc<Cluster>>>,
+    pub destinations: Lru<(SocketAddr, Sidecar), Arc<Cluster>, MAX_DESTINATIONS>,
     /// What has been learned about the destinations, which outlives the snapshot.
     pub states: Arc<crate::DestinationStates>,
 }
@@ -119,13 +119,8 @@ impl Capture {
     }
 
     fn known_cluster(&self, key: (SocketAddr, Sidecar)) -> Arc<Cluster> {
-        let mut known = self.destinations.lock();
-        if known.len() >= MAX_DESTINATIONS && !known.contains_key(&key) {
-            // Open connections keep their clusters; new ones only lose the idle connections of the pools.
-            known.clear();
-        }
-        let entry = known.entry(key);
-        Arc::clone(entry.or_insert_with_key(|(destination, sidecar)| self.cluster(*destination, sidecar)))
+        let create = |(destination, sidecar): &(SocketAddr, Sidecar)| self.cluster(*destination, sidecar);
+        self.destinations.get_or_insert_with(key, create)
     }
 
     fn cluster(&self, destination: SocketAddr, sidecar: &Sidecar) -> Arc<Cluster> {
@@ -250,11 +245,13 @@ fn route(name: &str, cx: &mut CompileContext<'_>) -> Route {
         reset: true,
         ..RetryOn::default()
     };
-    let failure_when = policy::failure_when(&effective::defaults(&cx.document.config, cx.out));
+    let defaults = effective::defaults(&cx.document.config, cx.out);
+    let failure_when = policy::failure_when(&defaults);
+    let written = crate::compile::written::of_route(&defaults);
     let metrics = cx.registry.recorder().route(name);
     Route {
         retry: Some(Arc::new(Retry::once(closed, RetryMethods::Idempotent, 64 * 1024))),
-        ..Route::forwarding(name, Target::Called, failure_when, metrics)
+        ..Route::forwarding(name, Target::Called, failure_when, written, metrics)
     }
 }
 
@@ -303,10 +300,11 @@ fn cluster_settings(cx: &CompileContext<'_>) -> ClusterSettings {
         has_written_max_requests: false,
         overload: match defaults {
             Some(defaults) => crate::compile::cluster::overload(defaults, true),
-            None => Some(OverloadOptions::new(
-                bellwether_core::overload::DEFAULT_QUEUE,
-                None,
-            )),
+            None => Some(OverloadOptions {
+                max_queue: bellwether_core::overload::DEFAULT_QUEUE,
+                queue_timeout: None,
+                holds_writes: false,
+            }),
         },
         tenant: crate::compile::cluster::hash_keys(defaults.and_then(|defaults| defaults.tenant.as_ref())),
         waits_out_stalls: false,

@@ -5,11 +5,10 @@
 //!
 //! Invariant: no request is routed by the compiled listener if that has [`DestinationRoutes`]; its table ignores `match.service`.
 
-use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
-use parking_lot::Mutex;
+use bellwether_net::lru::Lru;
 use tokio::sync::watch;
 
 use super::mesh::OwnPod;
@@ -17,7 +16,7 @@ use super::{Direction, Listener};
 use bellwether_remote::discovery::kubernetes::ServiceDirectory;
 use bellwether_route::{HostPattern, MatchSettings, RouteTable};
 
-/// Number of copies at which all are forgotten. Open connections keep theirs.
+/// Number of copies that are remembered. Open connections keep theirs.
 const MAX_COPIES: usize = 1024;
 
 /// What the routes of a listener say about destinations.
@@ -30,7 +29,7 @@ pub struct DestinationRoutes {
     /// Ports that rules name.
     rule_ports: Vec<u16>,
     /// Locked once per connection and snapshot.
-    copies: Mutex<HashMap<Destination, Arc<Listener>>>,
+    copies: Lru<Destination, Arc<Listener>, MAX_COPIES>,
 }
 
 impl DestinationRoutes {
@@ -206,15 +205,8 @@ impl Listener {
             return Arc::clone(self);
         };
         let destination = find(routes).unwrap_or(Destination::Other);
-        let mut copies = routes.copies.lock();
-        if copies.len() >= MAX_COPIES && !copies.contains_key(&destination) {
-            copies.clear();
-        }
-        Arc::clone(
-            copies
-                .entry(destination)
-                .or_insert_with_key(|destination| Arc::new(self.settled(destination))),
-        )
+        let settle = |destination: &Destination| Arc::new(self.settled(destination));
+        routes.copies.get_or_insert_with(destination, settle)
     }
 
     fn settled(&self, destination: &Destination) -> Self {

@@ -5,7 +5,6 @@
 
 use std::time::Duration;
 
-use bellwether_core::written::{Key, WrittenKeys};
 use bellwether_core::{AttemptOutcome, Origin};
 use http::StatusCode;
 
@@ -16,28 +15,17 @@ pub struct FailureWhen {
     statuses: [u64; 8],
     /// Bit `code` for the codes 0 to 16.
     grpc: u32,
-    written: WrittenKeys,
+    /// True if `status` is explicit. A listed 503 is then a failure even with `Retry-After`.
+    has_explicit_statuses: bool,
     /// Response time above which a success counts as slow.
     pub(crate) slower_than: Option<Duration>,
 }
 
 impl FailureWhen {
-    /// Adds the keys that are written about the route's reaction to failures.
-    #[must_use]
-    pub(crate) const fn with_written(mut self, written: WrittenKeys) -> Self {
-        self.written = written;
-        self
-    }
-
-    /// Keys that are written for the route.
-    #[inline]
-    pub const fn written(&self) -> WrittenKeys {
-        self.written
-    }
-
     /// Creates rules from inclusive ranges of statuses and from gRPC codes that are failures.
     pub(crate) fn new(
         statuses: impl IntoIterator<Item = (u16, u16)>,
+        has_explicit_statuses: bool,
         grpc: impl IntoIterator<Item = u8>,
         slower_than: Option<Duration>,
     ) -> Self {
@@ -54,7 +42,7 @@ impl FailureWhen {
                 .filter(|code| *code < 32)
                 .fold(0, |bits, code| bits | (1 << code)),
             slower_than,
-            written: WrittenKeys::NONE,
+            has_explicit_statuses,
         }
     }
 
@@ -69,7 +57,7 @@ impl FailureWhen {
         let failed = place(judged).is_some_and(|(word, bit)| self.statuses[word] & bit != 0);
         match status {
             StatusCode::SERVICE_UNAVAILABLE
-                if failed && pushback.is_some() && !self.written.has(Key::FailureStatus) =>
+                if failed && pushback.is_some() && !self.has_explicit_statuses =>
             {
                 AttemptOutcome::Pushback(pushback)
             }
@@ -106,7 +94,7 @@ mod tests {
 
     #[test]
     fn what_is_listed_fails_and_asking_for_less_is_not_failing() {
-        let when = FailureWhen::new([(500, 500), (502, 504)], [2, 14], None);
+        let when = FailureWhen::new([(500, 500), (502, 504)], false, [2, 14], None);
         let of = |status: u16| when.of_status(StatusCode::from_u16(status).unwrap(), None);
         for status in [100, 200, 404, 499, 501, 505, 599] {
             assert_eq!(of(status), AttemptOutcome::Success, "{status}");
@@ -138,7 +126,7 @@ mod tests {
 
     #[test]
     fn a_route_may_call_other_statuses_failures() {
-        let when = FailureWhen::new([(404, 404), (429, 429)], [8], None);
+        let when = FailureWhen::new([(404, 404), (429, 429)], false, [8], None);
         assert_eq!(when.of_status(StatusCode::NOT_FOUND, None), FAILED);
         assert_eq!(when.of_status(StatusCode::TOO_MANY_REQUESTS, None), FAILED);
         assert_eq!(

@@ -3,6 +3,9 @@
 //! A [`Snapshot`] holds all settings that a request can need, with names resolved to indices. Learned state (endpoints,
 //! counters) comes from the [`registry::StateStore`] when the next snapshot is built, so a reload loses nothing. Only the
 //! publisher stores into the [`cell::Cell`]; a request reads it once.
+//!
+//! [`compile`] builds a snapshot from a configuration. The module of a subject holds both its compiled settings and the
+//! function that makes them from the written ones.
 
 pub mod access_files;
 pub mod allow;

@@ -86,7 +86,7 @@ pub struct Listener {
     pub names_peer: bool,
     /// Metrics of the listener.
     pub metrics: Arc<ListenerMetrics>,
-    /// Set if the listener speaks PostgreSQL.
+    /// Set if the listener speaks PostgreSQL. It has `tcp` too.
     pub postgres: Option<Arc<crate::postgres::Postgres>>,
     /// Clusters whose captured calls it serves as a listener for PostgreSQL does.
     pub captured_postgres: Option<Arc<crate::postgres::CapturedPostgres>>,

@@ -20,7 +20,7 @@ use bellwether_consistency::group::{Operation, ReadPolicy};
 use bellwether_remote::Password;
 
 /// Rules for its sessions.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Postgres {
     /// Passwords by role.
     pub users: HashMap<String, Password>,
@@ -34,8 +34,6 @@ pub struct Postgres {
     pub trust: Option<AllowedNetworks>,
     /// Set if sessions share connections.
     pub pool: Option<PoolSettings>,
-    /// The other settings of `pool`.
-    pub pool_controls: PoolControls,
     /// The extensions and languages whose functions pin a session.
     pub pinning_extensions: Arc<[String]>,
 }
@@ -47,9 +45,13 @@ pub struct PoolSizes {
     pub(crate) min_size: Option<usize>,
 }
 
-/// What a listener's `pool` sets apart from its [`PoolSettings`].
-#[derive(Debug, Default)]
-pub struct PoolControls {
+/// Settings of the pools of a listener.
+#[derive(Debug)]
+pub struct PoolSettings {
+    /// Connections for one role and database at one member.
+    pub size: usize,
+    /// Longest wait for one.
+    pub wait: Duration,
     pub min_size: usize,
     pub idle_timeout: Option<Duration>,
     pub lifetime: Option<Duration>,
@@ -68,15 +70,6 @@ pub struct PoolLimits {
     pub lifetime: Option<Duration>,
 }
 
-/// Limits of the pools of a listener.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct PoolSettings {
-    /// Connections for one role and database at one member.
-    pub size: usize,
-    /// Longest wait for one.
-    pub wait: Duration,
-}
-
 impl Postgres {
     /// True if a role may log in from this address.
     #[must_use]
@@ -88,15 +81,15 @@ impl Postgres {
     /// The limits for this role and database, if the listener has a pool.
     #[must_use]
     pub fn pool_limits(&self, role: &str, database: &str) -> Option<PoolLimits> {
-        let controls = &self.pool_controls;
-        let own = [controls.roles.get(role), controls.databases.get(database)];
-        let size = (own.iter().find_map(|sizes| (*sizes)?.size)).unwrap_or(self.pool?.size);
-        let min_size = (own.iter().find_map(|sizes| (*sizes)?.min_size)).unwrap_or(controls.min_size);
+        let pool = self.pool.as_ref()?;
+        let own = [pool.roles.get(role), pool.databases.get(database)];
+        let size = (own.iter().find_map(|sizes| (*sizes)?.size)).unwrap_or(pool.size);
+        let min_size = (own.iter().find_map(|sizes| (*sizes)?.min_size)).unwrap_or(pool.min_size);
         Some(PoolLimits {
             size,
             min_size: min_size.min(size),
-            idle_timeout: controls.idle_timeout,
-            lifetime: controls.lifetime,
+            idle_timeout: pool.idle_timeout,
+            lifetime: pool.lifetime,
         })
     }
 }
@@ -110,7 +103,7 @@ impl Listener {
         let own = self
             .tcp
             .as_ref()
-            .zip(self.postgres())
+            .zip(self.postgres.as_deref())
             .map(|(tcp, postgres)| (&self.name, tcp, postgres));
         let captured = self.captured_postgres.as_deref().into_iter().flatten();
         own.into_iter()
@@ -121,12 +114,6 @@ impl Listener {
     pub fn postgres_of(&self, tcp: &Arc<Tcp>) -> Option<&Postgres> {
         self.all_postgres()
             .find_map(|(_, own, postgres)| Arc::ptr_eq(own, tcp).then_some(postgres))
-    }
-
-    /// Set if the listener speaks PostgreSQL. It has `tcp` too.
-    #[must_use]
-    pub fn postgres(&self) -> Option<&Postgres> {
-        self.postgres.as_deref()
     }
 }
 
@@ -165,29 +152,24 @@ pub(crate) fn connections(
 }
 
 pub(crate) fn sessions(written: &ListenerPostgres, cx: &mut CompileContext<'_>) -> Postgres {
-    let mut settings = Postgres::default();
     let users = written.users.iter().flat_map(|users| users.iter());
-    settings.users = users
-        .map(|(role, password)| (role.value.clone(), password.reveal().into()))
-        .collect();
-    settings.is_strict = written.consistency.on_lost.value == OnLost::Reject;
-    settings.breaker = guard::of_postgres(written, cx);
     let roles = written.allow_roles.iter().flat_map(|roles| roles.iter());
-    settings.roles = roles
-        .map(|(role, allowed)| (role.value.clone(), networks(allowed, cx)))
-        .collect();
-    settings.trust = (written.trust.as_ref()).map(|trusted| allow::networks(Some(trusted), cx));
-    settings.pool = written.pool.value.as_ref().map(|written| {
-        let mut pool = PoolSettings::default();
-        (pool.size, pool.wait) = (written.size.value as usize, written.wait.value);
-        pool
-    });
-    settings.pool_controls = (written.pool.value.as_ref().map(pool_controls)).unwrap_or_default();
-    settings.pinning_extensions = names(&written.pinning_extensions).collect();
-    settings
+    Postgres {
+        users: users
+            .map(|(role, password)| (role.value.clone(), password.reveal().into()))
+            .collect(),
+        is_strict: written.consistency.on_lost.value == OnLost::Reject,
+        breaker: guard::of_postgres(written, cx),
+        roles: roles
+            .map(|(role, allowed)| (role.value.clone(), networks(allowed, cx)))
+            .collect(),
+        trust: (written.trust.as_ref()).map(|trusted| allow::networks(Some(trusted), cx)),
+        pool: written.pool.value.as_ref().map(pool),
+        pinning_extensions: names(&written.pinning_extensions).collect(),
+    }
 }
 
-fn pool_controls(written: &PostgresPool) -> PoolControls {
+fn pool(written: &PostgresPool) -> PoolSettings {
     let count = |written: &Option<Sp<u32>>| written.as_ref().map(|count| count.value as usize);
     let [databases, roles] = [&written.databases, &written.roles].map(|map| {
         (map.iter().flat_map(|map| map.iter()))
@@ -197,7 +179,9 @@ fn pool_controls(written: &PostgresPool) -> PoolControls {
             })
             .collect()
     });
-    PoolControls {
+    PoolSettings {
+        size: written.size.value as usize,
+        wait: written.wait.value,
         min_size: written.min_size.value as usize,
         idle_timeout: written.idle_timeout.value,
         lifetime: written.lifetime.value,

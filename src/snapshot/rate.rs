@@ -132,7 +132,8 @@ impl LimitStep<'_> {
         }
     }
 
-    /// [`ask`] for the limits of this step. A refusal also returns the quota of the step before.
+    /// Checks the limits of this step in their order. If a later limit refuses, the quota taken from earlier ones is returned,
+    /// also that of the step before: otherwise refused requests of one client would use up a bucket that it shares with others.
     ///
     /// # Errors
     /// The limit that refused the request.
@@ -153,7 +154,7 @@ impl LimitStep<'_> {
         judged
     }
 
-    /// [`put_back`] for a request that has passed this step and the one before.
+    /// Returns the quota of a request that has passed this step and the one before, because another limit refused it.
     pub fn put_back(self, limits: &[RateLimit], source: &KeySource<'_>, now: Moment) {
         self.put_back_up_to(limits.len(), limits, source, now);
     }
@@ -169,20 +170,6 @@ impl LimitStep<'_> {
             }
         }
     }
-}
-
-/// Checks the limits of a route in their order. If a later limit refuses, the quota taken from earlier ones is returned:
-/// otherwise refused requests of one client would use up a bucket that it shares with others.
-///
-/// # Errors
-/// The limit that refused the request.
-pub(crate) fn ask(
-    limits: &[RateLimit],
-    source: &KeySource<'_>,
-    worker: WorkerId,
-    now: Moment,
-) -> Result<Option<RateLimitStatus>, OverRateLimit> {
-    LimitStep::All.ask(limits, source, worker, now)
 }
 
 /// Decides about a request from the results of its limits, up to the first one that refuses it. Those of another step have none.
@@ -327,7 +314,7 @@ pub(super) mod tests {
             tls_peer: None,
             headers: &headers,
         };
-        ask(limits, &source, W0, Moment::from_nanos(1_000_000_000))
+        LimitStep::All.ask(limits, &source, W0, Moment::from_nanos(1_000_000_000))
     }
 
     #[test]

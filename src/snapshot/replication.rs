@@ -15,7 +15,6 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::compile::{CompileContext, address, session};
-use crate::route::policy;
 use crate::step_route::StepRoutes;
 use crate::{Action, ClusterId, Copies, Snapshot, Target, WriteAck, traces};
 use bellwether_cluster::Cluster;
@@ -23,7 +22,7 @@ use bellwether_config::policy::{ConsistencyPolicy, Policy};
 use bellwether_config::replicate::{KeptVersions, Replicate};
 use bellwether_config::route::Route;
 use bellwether_config::units::{ConfigAddress, Secret};
-use bellwether_config::{Many, Sp, effective};
+use bellwether_config::{Many, Sp};
 use bellwether_consistency::copies::{self, CopyStatus, CopyVerdict, IncompleteCause};
 use bellwether_consistency::group::{Member, Set};
 use bellwether_consistency::register::roster::{ListedStores, Majorities, Places, Roster};
@@ -519,9 +518,8 @@ pub(crate) fn all(cx: &mut CompileContext<'_>) -> Option<Arc<Replication>> {
     if cx.replicated.is_empty() {
         return None;
     }
-    let failure_when = policy::failure_when(&effective::defaults(&cx.document.config, cx.out));
     Some(Arc::new(Replication {
-        routes: StepRoutes::new(Arc::clone(cx.registry.recorder()), failure_when, &[])?,
+        routes: StepRoutes::new(&[], cx)?,
         clusters: std::mem::take(&mut cx.replicated),
     }))
 }

@@ -55,13 +55,8 @@ impl DrawnQuota {
 }
 
 impl SharedLimits {
-    /// Takes the quota of a request from the buckets of this proxy.
-    pub(crate) fn draw(&self, source: &KeySource<'_>, worker: WorkerId, now: Moment) -> SharedDraw {
-        self.draw_at(LimitStep::All, source, worker, now)
-    }
-
-    /// The same for the limits of one step.
-    pub fn draw_at(
+    /// Takes the quota of a request from the buckets of this proxy, for the limits of one step.
+    pub fn draw(
         &self,
         step: LimitStep<'_>,
         source: &KeySource<'_>,
@@ -208,7 +203,7 @@ mod tests {
     /// A request, and what the store says of each bucket that it is asked for.
     fn ask(limits: &SharedLimits, used: Option<&[u64]>) -> (usize, Result<u32, u64>) {
         let headers = Headers::new();
-        let mut draw = limits.draw(&client(&headers), W0, NOW);
+        let mut draw = limits.draw(LimitStep::All, &client(&headers), W0, NOW);
         let asked = limits.question(&draw).len();
         if let Some(used) = used.filter(|_| asked > 0) {
             limits.learn(&mut draw, used);

@@ -7,8 +7,12 @@ use std::time::Duration;
 
 use bellwether_core::retry::RetryOn;
 use bellwether_core::shed::Priority;
+use bellwether_core::written::WrittenKeys;
 
 use super::{FailureWhen, Retry, RetryMethods, Route, Target};
+use crate::compile::{CompileContext, written};
+use crate::route::policy;
+use bellwether_config::effective;
 use bellwether_message::edits::HeaderEdits;
 use bellwether_message::operation::{Operation, Rules};
 use bellwether_telemetry::Recorder;
@@ -21,6 +25,7 @@ const BODY_GRACE: Duration = Duration::from_millis(100);
 pub struct StepRoutes {
     recorder: Arc<Recorder>,
     failure_when: FailureWhen,
+    written: WrittenKeys,
     edits: HeaderEdits,
     operation: Arc<Rules>,
     retry: Arc<Retry>,
@@ -28,7 +33,8 @@ pub struct StepRoutes {
 
 impl StepRoutes {
     /// Creates the common parts; requests lose the headers that are `removed`.
-    pub(crate) fn new(recorder: Arc<Recorder>, failure_when: FailureWhen, removed: &[&str]) -> Option<Self> {
+    pub(crate) fn new(removed: &[&str], cx: &mut CompileContext<'_>) -> Option<Self> {
+        let defaults = effective::defaults(&cx.document.config, cx.out);
         let none: [(&str, &str); 0] = [];
         let unseen = RetryOn {
             connect_failure: true,
@@ -36,8 +42,9 @@ impl StepRoutes {
             ..RetryOn::default()
         };
         Some(Self {
-            recorder,
-            failure_when,
+            recorder: Arc::clone(cx.registry.recorder()),
+            failure_when: policy::failure_when(&defaults),
+            written: written::of_route(&defaults),
             edits: HeaderEdits::compile(none, none, removed.iter().copied()).ok()?,
             // Every step goes to the leader, if there is one.
             operation: Arc::new(Rules {
@@ -51,6 +58,7 @@ impl StepRoutes {
     /// Creates the route of one request. It has no circuit breaker, and retries only what no endpoint has seen: all other
     /// repetitions are decided by the sender.
     pub fn route(&self, name: &str, target: Target, timeout: Duration, priority: Priority) -> Arc<Route> {
+        let metrics = self.recorder.route(name);
         Arc::new(Route {
             request_headers: self.edits.clone(),
             timeout: Some(timeout),
@@ -59,7 +67,7 @@ impl StepRoutes {
             operation: Arc::clone(&self.operation),
             retry: Some(Arc::clone(&self.retry)),
             priority,
-            ..Route::forwarding(name, target, self.failure_when.clone(), self.recorder.route(name))
+            ..Route::forwarding(name, target, self.failure_when.clone(), self.written, metrics)
         })
     }
 }

@@ -52,6 +52,7 @@ impl Certificates {
     }
 
     /// True if both are the same object.
+    #[cfg(test)]
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Server { tls, .. }, Self::Server { tls: other, .. }) => Arc::ptr_eq(tls, other),
@@ -120,18 +121,6 @@ impl StateStore {
         &self,
         owner: &Arc<str>,
         settings: &ServerSettings,
-    ) -> Result<Arc<ServerTls>, Vec<TlsProblem>> {
-        self.server_tls_with(owner, settings, &ClientRules::default())
-    }
-
-    /// As [`Self::server_tls`], with further rules for clients.
-    ///
-    /// # Errors
-    /// All problems of the files.
-    pub(crate) fn server_tls_with(
-        &self,
-        owner: &Arc<str>,
-        settings: &ServerSettings,
         clients: &ClientRules,
     ) -> Result<Arc<ServerTls>, Vec<TlsProblem>> {
         let is_same = |tls: &ServerTls| tls.settings() == settings && tls.client_rules() == clients;
@@ -152,7 +141,7 @@ impl StateStore {
         };
         let made = Arc::new(match (same, before) {
             (Some(same), Some(before)) => return same.load_after(&before).map(|()| same),
-            (_, before) => ServerTls::load_with(settings, clients, before.as_deref())?,
+            (_, before) => ServerTls::load(settings, clients, before.as_deref())?,
         });
         let mut known = self.known.lock();
         let kept = known.tls.servers.entry(Arc::clone(owner)).or_default();

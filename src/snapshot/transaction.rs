@@ -6,15 +6,14 @@ use std::time::Duration;
 use http::{HeaderMap, HeaderName, HeaderValue, Method};
 
 use crate::compile::{CompileContext, cluster, tls};
-use crate::route::policy;
 use crate::step_route::StepRoutes;
 use crate::{Action, Snapshot};
+use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics, Span};
 use bellwether_config::json::{JsonPart, JsonTemplate};
 use bellwether_config::route::Route;
 use bellwether_config::table::{Lower as _, ShownValue};
 use bellwether_config::transaction::{StepContent, StepRequest, Transaction, TransactionStep};
-use bellwether_config::{Document, effective};
 use bellwether_consistency::transaction::Verb;
 use bellwether_consistency::transaction::placeholder::{self, TextPart};
 use bellwether_message::path;
@@ -111,11 +110,10 @@ pub(crate) fn store(cx: &mut CompileContext<'_>) -> Option<Arc<ConfiguredStore>>
             StoreLocation::Postgres(Arc::new(access.ok()?))
         }
     };
-    let failure_when = policy::failure_when(&effective::defaults(&cx.document.config, cx.out));
     // Both would describe the proxy's own request, and not the client's connection.
     let removed = ["x-forwarded-proto", "x-forwarded-port"];
     Some(Arc::new(ConfiguredStore {
-        steps: StepRoutes::new(Arc::clone(cx.registry.recorder()), failure_when, &removed)?,
+        steps: StepRoutes::new(&removed, cx)?,
         store: cx.registry.transactions(),
         settings: StoreSettings {
             location,

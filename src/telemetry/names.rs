@@ -7,13 +7,13 @@
 //! A new counter, gauge or histogram is one row in a block of cells, and a method in `handles.rs` that counts.
 
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
 
-use bellwether_consistency::transaction::{TransactionState, Verb};
 use bellwether_core::Reason;
 use bellwether_core::breaker::CHANGES;
 use bellwether_core::retry::{RetryTrigger, RetryVeto};
-use bellwether_core::shed::{OverloadLevel, Priority};
+#[cfg(test)]
+use bellwether_core::shed::OverloadLevel;
+use bellwether_core::shed::Priority;
 use bellwether_core::status::Loss;
 use parking_lot::Mutex;
 
@@ -22,7 +22,6 @@ use super::cells::{
 };
 use super::labels::*;
 use super::page::Scrape;
-use super::transactions::{RESULTS, STEP_RESULTS};
 
 /// Metric type in Prometheus.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -63,6 +62,7 @@ pub enum Unit {
 
 impl Unit {
     /// Word in the documentation.
+    #[cfg(test)]
     pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Count => "count",
@@ -89,6 +89,7 @@ pub struct Metric {
     pub help: &'static str,
     section: Section,
     /// Labels whose values are a closed list, with that list.
+    #[cfg(test)]
     words: fn() -> Vec<(&'static str, Vec<&'static str>)>,
     /// Position in the register.
     pub(crate) index: usize,
@@ -111,6 +112,7 @@ macro_rules! metric {
             labels: &[$($owner,)* $($label),*],
             help: $help,
             section: Section::$section,
+            #[cfg(test)]
             words: || vec![$($(($label, words::<$words>()),)?)*],
             index: MetricIndex::$id as usize,
         }
@@ -618,7 +620,12 @@ pub fn check_label_name(name: &str) -> Result<(), &'static str> {
 }
 
 /// Content of `docs/metrics.md`.
+#[cfg(test)]
 pub(crate) fn document() -> String {
+    use super::transactions::{RESULTS, STEP_RESULTS};
+    use bellwether_consistency::transaction::{TransactionState, Verb};
+    use std::fmt::Write as _;
+
     let mut text = String::from(include_str!("introduction.md"));
     for (section, title) in SECTIONS {
         // Writing into a String cannot fail, here and below.
@@ -661,6 +668,7 @@ pub(crate) fn document() -> String {
     text
 }
 
+#[cfg(test)]
 fn words<L: Label>() -> Vec<&'static str> {
     L::ALL.iter().map(|label| label.word()).collect()
 }

@@ -3,17 +3,18 @@
 //! A reload is all or nothing, so whatever is refused here is kept out of the files. Answers are remembered by the text of the
 //! question, from which names are removed: most routes differ only in those.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bellwether_config::{ConfigReader, Diagnostic, Diagnostics, Severity};
+use bellwether_net::lru::Lru;
 use serde_json::{Value, json};
 
 use crate::backend::Cluster;
 use crate::route::stream::NO_BACKEND;
 use crate::yaml::{Keys, digest, keys, line, scalar};
 
-/// Answers after which all are forgotten.
+/// Number of answers that are remembered.
 const MAX_ANSWERS: usize = 50_000;
 /// Stands for the endpoints of a Service; nothing connects to it.
 const ENDPOINTS: &str = "endpoints: [\"192.0.2.1:80\"]";
@@ -24,7 +25,7 @@ const ABOUT_PATTERNS: [&str; 2] = ["H0710", "H0717"];
 
 #[derive(Debug, Default)]
 pub(crate) struct Checker {
-    answers: HashMap<u128, Result<(), String>>,
+    answers: Lru<u128, Result<(), String>, MAX_ANSWERS>,
     /// Those of all answers. Only a review gathers them, and gets the advice for an error.
     warnings: Option<BTreeSet<String>>,
 }
@@ -138,13 +139,8 @@ impl Checker {
     }
 
     fn ask(&mut self, text: &str) -> Result<(), String> {
-        if self.answers.len() >= MAX_ANSWERS {
-            self.answers.clear();
-        }
         self.answers
-            .entry(digest(text))
-            .or_insert_with(|| compile(text, self.warnings.as_mut()))
-            .clone()
+            .get_or_insert_with(digest(text), |_| compile(text, self.warnings.as_mut()))
     }
 }
 

@@ -34,7 +34,7 @@ pub use gateway::nodes::node_addresses;
 pub use kind::{Key, Kind, Name};
 pub use lookup::LastGoodCertificate;
 pub use objects::{ManifestReport, Object, Objects};
-pub use policy::{PolicyReview, policy_crd};
+pub use policy::{PolicyReview, permitted_paths, policy_crd};
 pub use round::Translator;
 pub use status::Status;
 pub use translation::{

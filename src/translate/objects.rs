@@ -580,19 +580,12 @@ impl Objects {
         self.by_subject.get(&subject.of(kind)).map_or(&[], Vec::as_slice)
     }
 
-    /// Adds the objects of a YAML or JSON text with any number of documents. Other kinds are passed over.
+    /// Adds the objects of a YAML or JSON text with any number of documents. Other kinds are passed over. Returns what a
+    /// person should know about the text.
     ///
     /// # Errors
     /// The first place that is not YAML.
-    pub fn read_manifests(&mut self, text: &str) -> Result<(), String> {
-        self.read_and_report(text).map(drop)
-    }
-
-    /// The same, with what a person should know about the text.
-    ///
-    /// # Errors
-    /// The first place that is not YAML.
-    pub fn read_and_report(&mut self, text: &str) -> Result<ManifestReport, String> {
+    pub fn read_manifests(&mut self, text: &str) -> Result<ManifestReport, String> {
         let mut report = ManifestReport::default();
         let mut documents = vec![(1, String::new())];
         for (number, line) in (1..).zip(text.lines()) {

@@ -123,6 +123,7 @@ impl Script {
         }
     }
 
+    #[cfg(test)]
     pub(crate) fn of_length(mut self, length: u64) -> Self {
         self.length = Some(length);
         self

@@ -114,7 +114,7 @@ async fn api(document: &Document, snapshot: Snapshot) -> String {
             url: url.to_owned(),
             ..ExplainedRequest::default()
         };
-        let explained = admin::explain(&snapshot, &question, None);
+        let explained = admin::explain(&snapshot, &admin::Unresolved::default(), &question, None);
         out.extend(explained.map(|explanation| snapshot.mask.text(&explanation.text()).into_owned()));
     }
     let context = Arc::new(AdminContext {

@@ -267,6 +267,7 @@ fn a_certificate_file_is_read_or_named_for_what_it_is() {
         shop.key.display()
     ));
     let [own, authority] = [&shop.cert, ca.ca()].map(|path| fs::read_to_string(path).expect("PEM"));
+    let utf16 = |text: &str| text.encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (content, code, said) in [
         (format!("\u{feff}{own}{authority}").into_bytes(), 0, ""),
         (
@@ -274,7 +275,8 @@ fn a_certificate_file_is_read_or_named_for_what_it_is() {
             0,
             "",
         ),
-        (own.encode_utf16().flat_map(u16::to_le_bytes).collect(), 0, ""),
+        (utf16(&format!("\u{feff}{own}")), 0, ""),
+        (utf16(&own), 3, "UTF-8"),
         // The first bytes of a certificate in DER, and of a `.p12` file.
         (
             b"\x30\x82\x03\x05\x30\x82\x01\xed".to_vec(),

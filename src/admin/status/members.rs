@@ -97,7 +97,7 @@ fn readers(agenda: &Agenda) -> BTreeMap<usize, Vec<(String, ReadPolicy)>> {
     let listeners = snapshot.listeners.iter().flat_map(|listener| {
         let reading = listener
             .all_tcp()
-            .filter(|(_, tcp)| tcp.terms.operation == Operation::Read || listener.postgres().is_some());
+            .filter(|(_, tcp)| tcp.terms.operation == Operation::Read || listener.postgres.is_some());
         reading.map(|(_, tcp)| {
             (
                 "listener",

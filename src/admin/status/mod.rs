@@ -1,6 +1,6 @@
 //! The status of the proxy: problems and recent traffic, for the log, the command line and the web page.
 //!
-//! Once a second the `monitor` gathers facts, lets [`bellwether_core::status`] judge them, and leaves the result on the
+//! Once a second the `monitor` gathers facts, lets [`crate::findings`] judge them, and leaves the result on the
 //! `board`. The `overview` is built from that only when a client asks for it.
 
 pub(super) mod board;

@@ -4,7 +4,7 @@
 //! whole; a record that cannot be read is never overwritten.
 
 use std::fs::{self, DirBuilder, File, TryLockError};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 use std::time::Duration;
@@ -82,7 +82,7 @@ pub(super) async fn wait_for_lock(path: &Path, limit: Duration) -> Result<File, 
 
 fn lock(path: &Path, try_lock: fn(&File) -> Result<(), TryLockError>) -> Result<Option<File>, String> {
     block_in_place(|| {
-        let file = create(path).map_err(|error| unwritable(path, &error))?;
+        let file = create_lock_file(path).map_err(|error| unwritable(path, &error))?;
         match try_lock(&file) {
             Ok(()) => Ok(Some(file)),
             Err(TryLockError::WouldBlock) => Ok(None),
@@ -99,15 +99,19 @@ pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, String
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(format!("{file} cannot be read: {error}; {STORAGE_ADVICE}")),
     };
-    let damaged = |error| format!("{file} is damaged ({error}); restore or remove it");
-    let record: Value = serde_json::from_slice(&bellwether_core::text::utf8(&bytes)).map_err(damaged)?;
+    let damaged =
+        |error: &dyn std::error::Error| format!("{file} is damaged ({error}); restore or remove it");
+    let text = bellwether_core::text::decode(&bytes).map_err(|error| damaged(&error))?;
+    let record: Value = serde_json::from_str(&text).map_err(|error| damaged(&error))?;
     let version = &record["version"];
     if *version != VERSION {
         return Err(format!(
             "{file} has version {version}, and this proxy reads version {VERSION}; upgrade it"
         ));
     }
-    serde_json::from_value(record).map(Some).map_err(damaged)
+    serde_json::from_value(record)
+        .map(Some)
+        .map_err(|error| damaged(&error))
 }
 
 /// Writes a record with its version.
@@ -119,23 +123,21 @@ pub(super) fn save(path: &Path, record: &impl Serialize) -> Result<(), String> {
 
 /// Replaces a file atomically and durably.
 pub(super) fn write(path: &Path, content: &str) -> Result<(), String> {
-    let new = path.with_added_extension("new");
     let written = block_in_place(|| {
-        let mut file = create(&new)?;
-        file.write_all(content.as_bytes())?;
-        file.sync_all()?;
-        fs::rename(&new, path)?;
-        path.parent()
-            .map_or(Ok(()), |folder| File::open(folder)?.sync_all())
+        create_folders(path)?;
+        bellwether_net::file::replace(path, content.as_bytes())
     });
     written.map_err(|error| unwritable(path, &error))
 }
 
-/// Creates a file and its folders, for the user of the proxy alone.
-fn create(path: &Path) -> io::Result<File> {
-    if let Some(folder) = path.parent() {
-        DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    }
+/// Creates the folders of a file, for the user of the proxy alone.
+fn create_folders(path: &Path) -> io::Result<()> {
+    let create = |folder| DirBuilder::new().recursive(true).mode(0o700).create(folder);
+    path.parent().map_or(Ok(()), create)
+}
+
+fn create_lock_file(path: &Path) -> io::Result<File> {
+    create_folders(path)?;
     // A shared lock on NFS needs a file that is open for reading.
     File::options()
         .read(true)

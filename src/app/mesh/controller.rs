@@ -176,12 +176,14 @@ fn describe_pod(state: &MeshState, own: &Own) {
 }
 
 fn totals(count: CallerCount) -> Calls {
-    let mut calls = Calls::default();
-    (calls.peer, calls.port) = (count.peer, count.port);
-    (calls.requests, calls.connections, calls.open) =
-        (count.requests, count.connections, count.open_connections);
-    calls.failed = count.failed_requests + count.failed_connections;
-    calls
+    Calls {
+        peer: count.peer,
+        port: count.port,
+        requests: count.requests,
+        connections: count.connections,
+        failed: count.failed_requests + count.failed_connections,
+        open: count.open_connections,
+    }
 }
 
 /// Keeps the files of this pod and of the called Services in force, and releases the connections that wait for them.

@@ -160,6 +160,7 @@ impl Inherited {
 
     /// Keys of sockets that have not been taken, each once. Their listeners are not in the new configuration. The sockets
     /// are closed when this value is dropped.
+    #[cfg(test)]
     pub(crate) fn keys(&self) -> Vec<&str> {
         let mut keys: Vec<&str> = self.sockets.iter().map(|(key, _)| key.as_str()).collect();
         keys.sort_unstable();

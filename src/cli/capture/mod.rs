@@ -18,7 +18,8 @@ use rustix::io::Errno;
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::signal::unix::{SignalKind, signal};
 
-use super::check::{complain, print};
+use super::check::complain;
+use super::client::print;
 use bellwether_net::capture::{self, CaptureRules, InstalledRule};
 
 /// Greatest number of exceptions, so that all rules fit into one netlink message.

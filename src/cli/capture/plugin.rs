@@ -11,7 +11,8 @@ use bellwether_net::capture;
 use serde_json::{Value, json};
 
 use super::{enter, kernel_error, pod_rules};
-use crate::check::{complain, print};
+use crate::check::complain;
+use crate::client::print;
 
 pub(super) const NAME: &str = "bellwether-cni";
 /// The capability for which a runtime passes the annotations of a pod.

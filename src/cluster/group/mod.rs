@@ -116,7 +116,13 @@ impl Leadership {
         ReadPolicy {
             strong: self.strong.unwrap_or_default(),
             interval: self.sources.interval,
-            read_from: route.read_from.or(self.prefer),
+            read_from: match self.prefer {
+                Some(preferred) if route.is_read_from_default || route.read_from == ReadFrom::Any => {
+                    preferred
+                }
+                _ => route.read_from,
+            },
+            is_read_from_default: false,
             ..*route
         }
     }

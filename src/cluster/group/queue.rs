@@ -150,7 +150,7 @@ pub struct QueueStatus {
 }
 
 impl LeaderQueue {
-    /// True if a request has to [`wait`](Self::wait) although there is a leader: others wait before it, or an operator
+    /// True if a request has to [wait](Self::hold) although there is a leader: others wait before it, or an operator
     /// has paused the group.
     pub fn is_busy(&self) -> bool {
         // Ordering: Relaxed; a request that just misses the first of the queue overtakes it, as if it had come earlier.
@@ -253,7 +253,11 @@ impl LeaderQueue {
         self.inner.lock().hold.count(why)
     }
 
-    /// The same for a client of any protocol. Its own limit, `until`, may move while it waits.
+    /// Waits until the client may go to the leader. Returns at once, without a pass, if there is a leader and nobody else
+    /// waits. The client's own limit, `until`, may move while it waits.
+    ///
+    /// # Errors
+    /// Reason why the client did not wait, or gave up. Dropping the future leaves the queue.
     pub(super) async fn hold(
         this: &Arc<Self>,
         limits: &HoldLimits,

@@ -83,12 +83,7 @@ impl Remembered {
         self.state.lock().began[1]
     }
 
-    /// State that a session has seen, if remembered.
-    pub(crate) fn restore(&self, session: u64) -> Option<TokenEntry> {
-        self.recall(session, Moment::ZERO).map(|(entry, _)| entry)
-    }
-
-    /// The same for a request of `now`, with the time at which the session was last pinned.
+    /// State that a session has seen, if remembered, with the time at which the session was last pinned.
     pub(super) fn recall(&self, session: u64, now: Moment) -> Option<(TokenEntry, Moment)> {
         let mut state = self.state.lock();
         state.now = state.now.max(now);
@@ -102,10 +97,6 @@ impl Remembered {
     }
 
     /// Adds a new entry to a session, and returns the combined one, as far as histories are connected.
-    pub(crate) fn note(&self, session: u64, seen: &TokenEntry, forks: &Forks) -> TokenEntry {
-        self.add(session, seen, Moment::ZERO, forks)
-    }
-
     pub(super) fn add(
         &self,
         session: u64,
@@ -155,6 +146,10 @@ mod tests {
 
     use super::*;
 
+    fn seen(remembered: &Remembered, session: u64) -> Option<TokenEntry> {
+        remembered.recall(session, Moment::ZERO).map(|(entry, _)| entry)
+    }
+
     fn read(position: u64) -> TokenEntry {
         TokenEntry {
             read: Some(Position::U64(position)),
@@ -166,10 +161,10 @@ mod tests {
     fn an_answer_that_was_overtaken_takes_nothing_back() {
         let remembered = Remembered::default();
         let forks = Forks::new();
-        assert_eq!(remembered.note(7, &read(20), &forks), read(20));
-        assert_eq!(remembered.note(7, &read(10), &forks), read(20));
-        assert_eq!(remembered.restore(7), Some(read(20)));
-        assert_eq!(remembered.restore(8), None);
+        assert_eq!(remembered.add(7, &read(20), Moment::ZERO, &forks), read(20));
+        assert_eq!(remembered.add(7, &read(10), Moment::ZERO, &forks), read(20));
+        assert_eq!(seen(&remembered, 7), Some(read(20)));
+        assert_eq!(seen(&remembered, 8), None);
     }
 
     #[test]
@@ -179,10 +174,10 @@ mod tests {
         for session in 1..=last {
             assert_eq!(remembered.complete_since(), Moment::from_nanos(1));
             remembered.recall(session, Moment::from_nanos(session));
-            remembered.note(session, &read(1), &Forks::new());
+            remembered.add(session, &read(1), Moment::ZERO, &Forks::new());
         }
         let since = remembered.complete_since().as_nanos();
-        assert!(remembered.restore(since - 1).is_none() && remembered.restore(since).is_some());
+        assert!(seen(&remembered, since - 1).is_none() && seen(&remembered, since).is_some());
     }
 
     #[test]
@@ -190,11 +185,11 @@ mod tests {
         let remembered = Remembered::default();
         let most = GENERATION as u64;
         for session in 0..most * 3 {
-            remembered.note(session, &read(1), &Forks::new());
-            assert!(remembered.restore(0).is_some(), "it comes all the time");
+            remembered.add(session, &read(1), Moment::ZERO, &Forks::new());
+            assert!(seen(&remembered, 0).is_some(), "it comes all the time");
         }
-        assert_eq!(remembered.restore(1), None);
-        assert!(remembered.restore(most * 3 - 2).is_some());
+        assert_eq!(seen(&remembered, 1), None);
+        assert!(seen(&remembered, most * 3 - 2).is_some());
         let [young, old] = &remembered.state.lock().generations;
         assert!(young.len() <= GENERATION && old.len() <= GENERATION);
     }

@@ -50,12 +50,10 @@ pub struct Group {
     wake_keeper: Notify,
     /// Number of requests that wait for the next answer of a member.
     fast_polls: AtomicU32,
-    /// Members whose answer a request has begun to wait for, and by ID the time after which each has to be asked.
-    awaited: Mutex<(group::Set, BTreeMap<u64, Moment>)>,
+    /// For each member that a request waits for, by ID, the time after which it has to be asked.
+    awaited: Mutex<BTreeMap<u64, Moment>>,
     /// The leader should tell its position, and does not.
     lacks_positions: AtomicBool,
-    /// An operator has accepted a primary that is behind another member.
-    is_behind_accepted: AtomicBool,
     copies: Mutex<Copies>,
     troubles: Mutex<Vec<SourceTrouble>>,
     /// IDs of the endpoints whose database is down or silent.
@@ -105,7 +103,6 @@ impl Group {
             fast_polls: AtomicU32::new(0),
             awaited: Mutex::default(),
             lacks_positions: AtomicBool::new(false),
-            is_behind_accepted: AtomicBool::new(false),
             copies: Mutex::default(),
             troubles: Mutex::default(),
             unreachable: Mutex::default(),
@@ -165,9 +162,8 @@ impl Group {
     /// Has members asked, unless their last question was sent at `since` or later.
     pub(crate) fn ask_after(&self, members: impl IntoIterator<Item = Member>, since: Moment) {
         let (snapshot, mut awaited) = (self.snapshot(), self.awaited.lock());
-        for (member, id) in (members.into_iter()).filter_map(|member| Some((member, snapshot.id(member)?))) {
-            awaited.0.insert(member);
-            let wanted = awaited.1.entry(id).or_default();
+        for id in members.into_iter().filter_map(|member| snapshot.id(member)) {
+            let wanted = awaited.entry(id).or_default();
             *wanted = since.max(*wanted);
         }
         drop(awaited);
@@ -176,7 +172,7 @@ impl Group {
 
     /// Time before which a question to the member with this ID is too old for a request that waits.
     pub fn wanted_after(&self, id: u64) -> Moment {
-        self.awaited.lock().1.get(&id).copied().unwrap_or_default()
+        self.awaited.lock().get(&id).copied().unwrap_or_default()
     }
 
     /// True if the leader's answers have no position although they should, as those of MySQL without GTIDs.
@@ -370,7 +366,7 @@ impl Group {
             let kept = |before: &Option<Member>| before.map_or(new, |member| state.members[member.index()]);
             state.members = before.iter().map(kept).collect();
             self.copies.lock().retain(ids);
-            self.awaited.lock().1.retain(|id, _| ids.contains(id));
+            self.awaited.lock().retain(|id, _| ids.contains(id));
             state.generation += 1;
             let generation = state.generation;
             effects = (state.core).step(settings, GroupEvent::Members { generation, before }, now);

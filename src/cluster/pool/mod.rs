@@ -343,6 +343,7 @@ impl Pools {
     }
 
     /// Number of idle and shared connections, for inspection.
+    #[cfg(test)]
     pub(crate) fn connections(&self) -> usize {
         self.inner
             .pools

@@ -326,9 +326,10 @@ impl Cluster {
             .position(|endpoint| self.is_led_by(endpoint, now))
     }
 
-    /// The same for a listener on which only these extensions pin a session.
+    /// The catalog of a database to which a client has logged in, for a listener on which only the extensions in `pinning`
+    /// pin a session.
     #[must_use]
-    pub fn catalog_for(
+    pub fn catalog(
         &self,
         database: &str,
         pinning: Option<&Arc<[String]>>,
@@ -354,8 +355,11 @@ impl Cluster {
         new
     }
 
-    /// The same for a listener on which only these extensions pin a session.
-    pub async fn load_catalog_for(
+    /// Reads a catalog from the primary; `pinning` is as for [`Self::catalog`]. The caller limits the time.
+    ///
+    /// # Errors
+    /// There is no primary, or it cannot be asked.
+    pub async fn load_catalog(
         &self,
         database: &str,
         pinning: Option<Arc<[String]>>,

@@ -4,24 +4,23 @@
 //! for logins that they refuse. To wait for a greeting would occupy every other server, so the first connection is closed
 //! at once, and shows by what it still receives whether the next ones have to answer.
 
-use std::collections::HashSet;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt as _;
 use tokio::time::timeout;
 
 use crate::group::database::mysql_wire::Wire;
+use bellwether_net::lru::Lru;
 use bellwether_net::{Io, SocketAddress};
 
 /// Addresses that have greeted as MySQL. Shared by all clusters, as the server's count is.
-static MYSQL: LazyLock<Mutex<HashSet<SocketAddress>>> = LazyLock::new(Mutex::default);
+static MYSQL: LazyLock<Lru<SocketAddress, (), MOST_ADDRESSES>> = LazyLock::new(Lru::default);
 const MOST_ADDRESSES: usize = 10_000;
 const PATIENCE: Duration = Duration::from_secs(2);
 
 pub(super) async fn close(mut io: Io, address: SocketAddress) {
-    let is_known = MYSQL.lock().contains(&address);
+    let is_known = MYSQL.get(&address).is_some();
     if !is_known {
         // This ends TLS too, without which a sidecar takes the connection for broken.
         drop(io.shutdown().await);
@@ -29,15 +28,11 @@ pub(super) async fn close(mut io: Io, address: SocketAddress) {
     tokio::spawn(async move {
         let mut wire = Wire::new(io);
         if !matches!(timeout(PATIENCE, wire.greeting()).await, Ok(Ok(_))) {
-            MYSQL.lock().remove(&address);
+            MYSQL.remove(&address);
         } else if is_known {
             drop(timeout(PATIENCE, wire.decline()).await);
         } else {
-            let mut known = MYSQL.lock();
-            if known.len() >= MOST_ADDRESSES {
-                known.clear();
-            }
-            known.insert(address);
+            MYSQL.insert(address, ());
         }
     });
 }

@@ -104,7 +104,7 @@ impl EndpointCheck {
         self.settings.pace
     }
 
-    /// Makes one check; `needs_http2` is as for [`check_again`].
+    /// Makes one check; `needs_http2` is as for [`check`].
     pub async fn run(&self, needs_http2: &AtomicBool, timeout: Duration) -> Checked {
         let Self {
             target,
@@ -113,7 +113,7 @@ impl EndpointCheck {
             drill: switch,
         } = self;
         let Some(steps) = steps else {
-            return drill::probing(switch, check_again(target, settings, needs_http2, timeout)).await;
+            return drill::probing(switch, check(target, settings, needs_http2, timeout)).await;
         };
         let connecting = drill::probing(switch, dial(target, settings.port, settings.tls.as_ref(), &[]));
         steps::check(connecting, steps, timeout).await.into()
@@ -140,17 +140,12 @@ pub async fn stream(target: &CheckTarget) -> Result<(Io, String), CheckOutcome> 
     Ok((drill::attach_probe(io), target.names(None).0))
 }
 
-/// Makes one check, with `timeout` as its time limit.
-pub(crate) async fn check(target: &CheckTarget, settings: &CheckSettings, timeout: Duration) -> Checked {
-    check_again(target, settings, &AtomicBool::new(false), timeout).await
-}
-
 /// Makes one of a series of checks. `needs_http2` remembers that the endpoint refused HTTP/1.1, for as long as its checks
 /// pass over HTTP/2.
 ///
 /// HTTP/1.1 comes first even in a cluster with HTTP/2. Many gRPC servers have their health path only there, and give
 /// every HTTP/2 request to gRPC, whose response says nothing about that path.
-pub(crate) async fn check_again(
+pub(crate) async fn check(
     target: &CheckTarget,
     settings: &CheckSettings,
     needs_http2: &AtomicBool,
@@ -455,6 +450,10 @@ mod tests {
 
     use super::*;
 
+    async fn check_once(target: &CheckTarget, settings: &CheckSettings, timeout: Duration) -> Checked {
+        check(target, settings, &AtomicBool::new(false), timeout).await
+    }
+
     fn settings() -> CheckSettings {
         of(CheckKind::Http(Box::new(HttpCheck::new(Uri::from_static(
             "/healthz?full=1",
@@ -463,7 +462,9 @@ mod tests {
 
     /// A check with all the time it needs.
     async fn outcome(target: &CheckTarget, settings: &CheckSettings) -> CheckOutcome {
-        check(target, settings, Duration::from_secs(30)).await.outcome
+        check_once(target, settings, Duration::from_secs(30))
+            .await
+            .outcome
     }
 
     fn of(kind: CheckKind) -> CheckSettings {
@@ -620,7 +621,7 @@ mod tests {
             is_to_sidecar: false,
             mesh: None,
         };
-        let impatient = check(&target, &settings(), Duration::from_millis(20)).await;
+        let impatient = check_once(&target, &settings(), Duration::from_millis(20)).await;
         assert_eq!(impatient.outcome, CheckOutcome::Timeout);
         assert_eq!(outcome(&target, &of(CheckKind::Tcp)).await, CheckOutcome::Pass);
     }
@@ -713,7 +714,7 @@ mod tests {
         const LOCAL: &[u8] = b"\r\n\r\n\0\r\nQUIT\n\x20\0\0\0";
         for kind in [CheckKind::Tcp, settings().kind, CheckKind::Grpc("".into())] {
             let settings = of(kind);
-            let checking = check(&target, &settings, Duration::from_secs(30));
+            let checking = check_once(&target, &settings, Duration::from_secs(30));
             let (_, said) = tokio::join!(checking, said(LOCAL.len()));
             assert_eq!(said, LOCAL, "{:?}", settings.kind);
         }
@@ -726,7 +727,7 @@ mod tests {
             port: Some(port),
             ..settings()
         };
-        let (_, said) = tokio::join!(check(&target, &elsewhere, Duration::from_secs(30)), said(4));
+        let (_, said) = tokio::join!(check_once(&target, &elsewhere, Duration::from_secs(30)), said(4));
         assert_eq!(said, b"GET ");
     }
 
@@ -744,12 +745,14 @@ mod tests {
             (b"HTTP/1.1 200 OK\r\n\r\n", ReportedState::Up),
         ] {
             let (target, _heads) = serve(answer).await;
-            let checked = check(&target, &settings(), Duration::from_secs(30)).await;
+            let checked = check_once(&target, &settings(), Duration::from_secs(30)).await;
             assert_eq!(checked.word, Some(word));
         }
         let (target, _heads) = serve(b"SSH-2.0-OpenSSH\r\n").await;
         assert_eq!(
-            check(&target, &settings(), Duration::from_secs(30)).await.word,
+            check_once(&target, &settings(), Duration::from_secs(30))
+                .await
+                .word,
             None
         );
     }

@@ -2,7 +2,7 @@
 
 use bellwether_core::balance::BalancePolicy;
 
-use super::super::cluster::{Cluster, DiscoveryConsul, Endpoint, HealthCheck, HeartbeatSource, Prefer, Role};
+use super::super::cluster::{Cluster, DiscoveryConsul, Endpoint, HealthCheck, Prefer, Role};
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::effective::Effective;
 use super::super::leader::{Leader, LeaderGrpc, Preset};
@@ -439,12 +439,7 @@ fn hears_beats(name: &str, cluster: [&Cluster; 2], beats: Span, out: &mut Diagno
     let mut heartbeats = cluster
         .iter()
         .filter_map(|cluster| cluster.heartbeat.as_ref()?.value.as_ref());
-    let listens = heartbeats.any(|heartbeat| {
-        matches!(
-            heartbeat.source.value,
-            HeartbeatSource::Any | HeartbeatSource::Push
-        )
-    });
+    let listens = heartbeats.any(|heartbeat| heartbeat.source.hears_beats());
     if !listens {
         out.push(
             Diagnostic::error("E0202", format!("cluster `{name}` does not accept heartbeats"))

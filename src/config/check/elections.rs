@@ -1,6 +1,6 @@
 //! Checks of elections: whether the proxies can elect a leader, and whether requests wait long enough for it.
 
-use super::super::cluster::{Cluster, HeartbeatSource};
+use super::super::cluster::Cluster;
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::leader::{KeyMatch, Leader};
 use super::super::units::Scalar as _;
@@ -140,12 +140,7 @@ pub(super) fn lives(name: &str, cluster: &Cluster, out: &mut Diagnostics) {
         .heartbeat
         .as_ref()
         .and_then(|heartbeat| heartbeat.value.as_ref());
-    let listens = heartbeat.is_some_and(|heartbeat| {
-        matches!(
-            heartbeat.source.value,
-            HeartbeatSource::Any | HeartbeatSource::Push
-        )
-    });
+    let listens = heartbeat.is_some_and(|heartbeat| heartbeat.source.hears_beats());
     if listens || cluster.health_check.value.is_some() || out.has_errors_within(cluster.health_check.span) {
         return;
     }

@@ -1,8 +1,8 @@
 //! Partial reloads: a large configuration is read again without the routes and clusters that no change can affect.
 //!
 //! A [`Layout`] has a hash of each route and cluster, and the names that tie it to others. The next reading compares these, and
-//! yields an ordinary [`Document`] with only the changed items and those tied to them. `compile` takes the others from the running
-//! snapshot. Any other change, and any error, leads to a complete reading.
+//! yields an ordinary [`Document`] with only the changed items and those tied to them. `snapshot::compile` takes the others from the
+//! running snapshot. Any other change, and any error, leads to a complete reading.
 //!
 //! Invariant: both readings give the same snapshot, but for the order of its clusters, and the same diagnostics. So a check or a
 //! compilation that relates two items needs a tie between them in `links`.

@@ -7,6 +7,9 @@
 //!
 //! Invariant: reading never panics and never allocates more than it was given.
 
+use base64::DecodeError;
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
+
 /// Reason why bytes could not be decoded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Malformed {
@@ -114,16 +117,7 @@ pub(super) fn put_text(out: &mut Vec<u8>, text: &str) {
 /// Base64 of the URL alphabet, without padding.
 #[must_use]
 pub fn to_base64url(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(bytes.len().div_ceil(3) * 4);
-    for chunk in bytes.chunks(3) {
-        let part = |i: usize| u32::from(chunk.get(i).copied().unwrap_or(0));
-        let bits = part(0) << 16 | part(1) << 8 | part(2);
-        for place in 0..=chunk.len() {
-            let index = (bits >> (18 - 6 * place)) & 63;
-            text.push(char::from(ALPHABET[index as usize]));
-        }
-    }
-    text
+    BASE64_URL_SAFE_NO_PAD.encode(bytes)
 }
 
 /// Decodes the text of [`to_base64url`].
@@ -131,45 +125,11 @@ pub fn to_base64url(bytes: &[u8]) -> String {
 /// # Errors
 /// Returned for a text that does not encode any bytes.
 pub fn from_base64url(text: &[u8]) -> Result<Vec<u8>, Malformed> {
-    let mut bytes = Vec::with_capacity(text.len() / 4 * 3 + 2);
-    let (quads, rest) = text.as_chunks();
-    for quad in quads {
-        bytes.extend_from_slice(&three_bytes(*quad)?);
-    }
-    if let Some(length) = rest.len().checked_sub(1) {
-        let mut quad = [ALPHABET[0]; 4];
-        quad[..rest.len()].copy_from_slice(rest);
-        let whole = three_bytes(quad)?;
-        if length == 0 {
-            return Err(Malformed::Truncated);
-        }
-        if whole[length..].iter().any(|&byte| byte != 0) {
-            return Err(Malformed::Alphabet);
-        }
-        bytes.extend_from_slice(&whole[..length]);
-    }
-    Ok(bytes)
+    BASE64_URL_SAFE_NO_PAD.decode(text).map_err(|error| match error {
+        DecodeError::InvalidLength(_) => Malformed::Truncated,
+        _ => Malformed::Alphabet,
+    })
 }
-
-#[inline]
-fn three_bytes(quad: [u8; 4]) -> Result<[u8; 3], Malformed> {
-    /// Value of each character; all bits are set for one outside the alphabet.
-    static VALUES: [u32; 256] = {
-        let (mut values, mut value) = ([u32::MAX; 256], 0);
-        while value < 64 {
-            values[ALPHABET[value] as usize] = value as u32;
-            value += 1;
-        }
-        values
-    };
-    let [a, b, c, d] = quad.map(|character| VALUES[usize::from(character)]);
-    match (a << 18 | b << 12 | c << 6 | d).to_be_bytes() {
-        [0, bytes @ ..] => Ok(bytes),
-        _ => Err(Malformed::Alphabet),
-    }
-}
-
-const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
 
 #[cfg(test)]
 mod tests {

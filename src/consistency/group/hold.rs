@@ -18,7 +18,7 @@
 //!
 //! The shell does the waiting itself, with its order among classes and the deadlines of requests; it reports each waiting
 //! request that continues ([`Hold::went`]) or gives up ([`Hold::left`]). With [`Mode::Observe`] no request waits, and
-//! those that would have waited are counted.
+//! those that would have waited get [`HoldDecision::Would`].
 //!
 //! Invariants: waiting requests and their bytes never exceed the limits; once there is a leader, the passing of time alone
 //! releases them all.
@@ -150,18 +150,11 @@ pub struct Hold {
     has_led: bool,
     counts: [u64; HoldRefusal::ALL.len()],
     held: u64,
-    would: u64,
 }
 
 impl Hold {
     /// Number of failovers in a row for which requests wait.
     pub(crate) const ROW: u32 = 3;
-
-    /// A hold without waiting requests.
-    #[must_use]
-    pub(crate) fn new() -> Self {
-        Self::default()
-    }
 
     /// Records that no leader accepts writes: the phase is no longer steady, or the leader cannot be reached or refuses.
     pub fn leaderless(&mut self, limits: &HoldLimits, now: Moment) {
@@ -269,7 +262,6 @@ impl Hold {
             return self.refuse(HoldRefusal::BytesFull);
         }
         if mode == Mode::Observe {
-            self.would += 1;
             return HoldDecision::Would;
         }
         self.waiting += 1;
@@ -319,20 +311,12 @@ impl Hold {
         self.settle(now);
     }
 
-    /// Records that the leader has responded to a released request. Calling this is optional, because no other request waits for it.
-    pub fn succeeded(&mut self, now: Moment) {
-        self.settle(now);
-    }
-
     /// Records that a request did not reach a leader: the others wait until there is a new claim of one.
     pub fn failed(&mut self) {
         if let HoldState::Ramp(since, _) = self.state {
             self.state = HoldState::Holding(since);
         }
     }
-
-    /// Does nothing: an end that may be the fault of the request itself holds up no other request.
-    pub(crate) fn ended_badly(&mut self) {}
 
     /// Records that a waiting request gave up, with a body of this size.
     pub fn left(&mut self, body: u64, why: HoldRefusal) {
@@ -356,12 +340,6 @@ impl Hold {
     #[must_use]
     pub const fn held(&self) -> u64 {
         self.held
-    }
-
-    /// Number of requests that would have waited in [`Mode::Enforce`].
-    #[must_use]
-    pub(crate) const fn would(&self) -> u64 {
-        self.would
     }
 
     /// Number of requests that did not wait, or not to the end, for this reason.
@@ -465,14 +443,14 @@ mod tests {
     }
 
     fn holding() -> Hold {
-        let mut hold = Hold::new();
+        let mut hold = Hold::default();
         hold.leaderless(&limits(), at(0));
         hold
     }
 
     #[test]
     fn with_a_leader_nobody_waits() {
-        assert_eq!(come(&mut Hold::new(), 10, 0), HoldDecision::Go);
+        assert_eq!(come(&mut Hold::default(), 10, 0), HoldDecision::Go);
     }
 
     #[test]
@@ -570,7 +548,7 @@ mod tests {
     #[test]
     fn the_backlog_is_released_gradually_although_nothing_is_answered() {
         let limits = HoldLimits::default();
-        let mut hold = Hold::new();
+        let mut hold = Hold::default();
         hold.leaderless(&limits, at(0));
         for _ in 0..1000 {
             hold.admit(&limits, Mode::Enforce, Some(0), at(0));
@@ -614,7 +592,7 @@ mod tests {
     fn a_line_at_a_slow_leader_comes_to_an_end() {
         // Each write takes a second, and a hundred come in that time: more than the concurrency of a drain lets go.
         let limits = HoldLimits::default();
-        let mut hold = Hold::new();
+        let mut hold = Hold::default();
         hold.leaderless(&limits, at(0));
         hold.admit(&limits, Mode::Enforce, Some(0), at(0));
         hold.admit(&limits, Mode::Enforce, Some(0), at(0));
@@ -640,7 +618,6 @@ mod tests {
         come(&mut hold, 10, 0);
         hold.leader(at(1000));
         hold.went(10, at(1000));
-        hold.ended_badly();
         assert_eq!(hold.release(&limits(), 0, at(1000)), 1);
         hold.failed();
         assert_eq!(hold.release(&limits(), 0, at(1001)), 0);
@@ -662,7 +639,7 @@ mod tests {
 
     #[test]
     fn leaders_that_change_all_the_time_are_not_waited_for() {
-        let mut hold = Hold::new();
+        let mut hold = Hold::default();
         // The first is the start of the proxy, which finds its leader, and three failovers follow.
         for begins in [0, 10_000, 20_000, 30_000] {
             hold.leaderless(&limits(), at(begins));
@@ -684,7 +661,7 @@ mod tests {
     #[test]
     fn a_leader_that_comes_and_goes_for_moments_uses_up_no_failover() {
         for (away, is_held) in [(20, true), (200, false)] {
-            let mut hold = Hold::new();
+            let mut hold = Hold::default();
             hold.leader(at(0));
             for second in 1..=5 {
                 hold.leaderless(&limits(), at(1000 * second));
@@ -700,7 +677,7 @@ mod tests {
 
     #[test]
     fn an_operator_may_hold_a_group_that_has_a_leader() {
-        let mut hold = Hold::new();
+        let mut hold = Hold::default();
         hold.pause(Duration::from_secs(5), at(0));
         assert!(matches!(come(&mut hold, 10, 100), HoldDecision::Wait(..)));
         hold.leader(at(200));
@@ -712,7 +689,7 @@ mod tests {
 
     #[test]
     fn a_pause_does_not_count_as_time_of_the_failover() {
-        let mut hold = Hold::new();
+        let mut hold = Hold::default();
         hold.pause(Duration::from_secs(600), at(0));
         hold.resume();
         assert!(matches!(come(&mut hold, 1, 100_000), HoldDecision::Wait(..)));
@@ -724,7 +701,7 @@ mod tests {
 
     #[test]
     fn a_pause_ends_by_itself() {
-        let mut hold = Hold::new();
+        let mut hold = Hold::default();
         hold.pause(Duration::from_secs(5), at(0));
         hold.leader(at(5000));
         assert_eq!(come(&mut hold, 10, 5000), HoldDecision::Go);
@@ -739,7 +716,7 @@ mod tests {
                 HoldDecision::Would
             );
         }
-        assert_eq!((hold.would(), hold.waiting()), (10, 0));
+        assert_eq!(hold.waiting(), 0);
         hold.leader(at(2));
         assert!(!hold.is_holding());
     }
@@ -750,7 +727,7 @@ mod tests {
             steps in proptest::collection::vec((0u8..8, 0u64..70, 0u64..3000), 1..100),
         ) {
             let limits = limits();
-            let mut hold = Hold::new();
+            let mut hold = Hold::default();
             let (mut now, mut waiting, mut under_way) = (0, Vec::new(), 0u32);
             let mut has_leader = false;
             for (step, body, millis) in steps {
@@ -758,7 +735,7 @@ mod tests {
                 match step {
                     0 => { hold.leaderless(&limits, at(now)); has_leader = false; }
                     1 => { hold.leader(at(now)); has_leader = true; }
-                    2 => if under_way > 0 { under_way -= 1; hold.succeeded(at(now)); },
+                    2 => if under_way > 0 { under_way -= 1; },
                     3 => if under_way > 0 { under_way -= 1; hold.failed(); },
                     4 => if let Some(body) = waiting.pop() { hold.left(body, HoldRefusal::WindowExceeded); },
                     5 => {

@@ -173,6 +173,7 @@ impl Observation {
 
 impl ObservationSource {
     /// Number of sources.
+    #[cfg(test)]
     pub(crate) const COUNT: usize = 10;
 
     /// Name in metrics and explanations.

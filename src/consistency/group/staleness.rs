@@ -5,23 +5,13 @@
 //! request. The age of the latest such request limits the age of the replica. One clock is read, the proxy's own; an idle
 //! leader keeps responding, so the limit stays small; a leader that does not respond makes it grow, as it should.
 //!
-//! If upstreams report no positions, only their own statement is left ([`reported`]), which depends on their clocks;
-//! users of that value label it so.
-//!
-//! [`Visibility`] measures the opposite: how long does a write take until each replica has it? That tells an operator
-//! what a read some milliseconds after a write would see.
-//!
 //! Invariant: the limit is never below the real age. Samples are forgotten so that recent ones are dense and old ones
 //! sparse ([`Samples::MOST`]); forgetting one can only make the limit larger.
-
-use std::time::Duration;
 
 use bellwether_core::moment::Moment;
 
 use super::lineage::{Coverage, Forks, Lineage};
-use super::observation::Member;
 use super::position::Position;
-use super::set::Set;
 
 /// Position of the leader, and the time at which it was asked for.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -83,94 +73,11 @@ impl Samples {
     }
 }
 
-/// Staleness by MongoDB's formula, from the times of last writes that servers report (server selection, "Calculating
-/// staleness"): `(S.update - S.lastWrite) - (P.update - P.lastWrite) + interval`, never below zero.
-///
-/// `update` is the time at which the server was asked, by the proxy's clock; `last_write` is in milliseconds of the
-/// server's own.
-#[must_use]
-pub(crate) fn reported(replica: (Moment, u64), leader: (Moment, u64), interval: Duration) -> Duration {
-    let millis = |(update, last_write): (Moment, u64)| {
-        i128::from(update.as_nanos() / 1_000_000) - i128::from(last_write)
-    };
-    let behind = millis(replica) - millis(leader) + interval.as_millis().cast_signed();
-    Duration::from_millis(u64::try_from(behind.max(0)).unwrap_or(u64::MAX))
-}
-
-/// Writes that are followed until every replica has them.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(crate) struct Visibility {
-    followed: Vec<Followed>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Followed {
-    written_at: Moment,
-    lineage: Lineage,
-    position: Position,
-    seen: Set,
-}
-
-impl Visibility {
-    /// Largest number of writes that are followed at the same time.
-    pub(crate) const MOST: usize = 16;
-
-    /// Longest time for which a write is followed.
-    pub(crate) const LONGEST: Duration = Duration::from_secs(60);
-
-    /// Least time between two writes that are followed.
-    pub(crate) const GAP: Duration = Duration::from_millis(100);
-
-    /// Records a write that was acknowledged at `now` with this position. True if it will be followed: one now and then
-    /// is enough.
-    pub(crate) fn written(&mut self, lineage: Lineage, position: &Position, now: Moment) -> bool {
-        self.followed
-            .retain(|write| now.since(write.written_at) < Self::LONGEST);
-        let too_soon = |write: &Followed| now.since(write.written_at) < Self::GAP;
-        if self.followed.len() == Self::MOST || self.followed.last().is_some_and(too_soon) {
-            return false;
-        }
-        self.followed.push(Followed {
-            written_at: now,
-            lineage,
-            position: position.clone(),
-            seen: Set::new(),
-        });
-        true
-    }
-
-    /// Records the position of a member. Returns, for each followed write that it covers for the first time, the time
-    /// that the write took at most: the member may have had it before the proxy asked.
-    pub(crate) fn seen(
-        &mut self,
-        member: Member,
-        lineage: Lineage,
-        position: &Position,
-        forks: &Forks,
-        now: Moment,
-    ) -> Vec<Duration> {
-        let mut took = Vec::new();
-        for write in &mut self.followed {
-            let wanted = (write.lineage, &write.position);
-            let has = forks.satisfies((lineage, position), wanted) == Coverage::Covered;
-            if has && write.seen.insert(member) {
-                took.push(now.since(write.written_at));
-            }
-        }
-        took
-    }
-
-    /// Number of writes that are followed.
-    #[must_use]
-    pub(crate) fn followed(&self) -> usize {
-        self.followed.len()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use proptest::prelude::*;
+    use std::time::Duration;
 
     fn at(millis: u64) -> Moment {
         Moment::ZERO.plus(Duration::from_millis(millis))
@@ -223,57 +130,6 @@ mod tests {
         samples.record(at(200), line(), &Position::U64(20));
         samples.record(at(100), line(), &Position::U64(10));
         assert_eq!(proven(&samples, 10), None);
-    }
-
-    #[test]
-    fn reported_staleness_is_mongodb_s_formula() {
-        // The example: the replica's last write is 4 s older, both were asked at the same time, every 10 s.
-        let lag = reported(
-            (at(50_000), 16_000),
-            (at(50_000), 20_000),
-            Duration::from_secs(10),
-        );
-        assert_eq!(lag, Duration::from_secs(14));
-        // The leader was asked 3 s earlier and wrote nothing since.
-        let lag = reported(
-            (at(53_000), 16_000),
-            (at(50_000), 20_000),
-            Duration::from_secs(10),
-        );
-        assert_eq!(lag, Duration::from_secs(17));
-        let lag = reported((at(1), u64::MAX), (at(1), 0), Duration::ZERO);
-        assert_eq!(
-            lag,
-            Duration::ZERO,
-            "a clock from the future is not less than no lag"
-        );
-    }
-
-    #[test]
-    fn a_write_is_followed_until_each_replica_has_it() {
-        let mut visibility = Visibility::default();
-        let forks = Forks::new();
-        assert!(visibility.written(line(), &Position::U64(5), at(1000)));
-        assert!(
-            !visibility.written(line(), &Position::U64(6), at(1050)),
-            "one in a while"
-        );
-        let mut see = |member, position, now| {
-            visibility.seen(Member(member), line(), &Position::U64(position), &forks, at(now))
-        };
-        assert_eq!(see(1, 4, 1010), []);
-        assert_eq!(see(1, 5, 1020), [Duration::from_millis(20)]);
-        assert_eq!(see(1, 9, 1030), [], "only the first time counts");
-        assert_eq!(see(2, 9, 1500), [Duration::from_millis(500)]);
-    }
-
-    #[test]
-    fn following_is_bounded() {
-        let mut visibility = Visibility::default();
-        for n in 0..10_000 {
-            visibility.written(line(), &Position::U64(n), at(n * 200));
-        }
-        assert!(visibility.followed() <= Visibility::MOST);
     }
 
     proptest! {

@@ -35,6 +35,7 @@ pub enum GroupPhase {
 
 impl GroupPhase {
     /// Every phase.
+    #[cfg(test)]
     pub(crate) const ALL: [Self; 6] = [
         Self::Steady,
         Self::NoLeader,

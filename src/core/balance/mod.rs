@@ -101,11 +101,6 @@ pub trait Members {
     /// True if a member may get this attempt.
     fn eligible(&self, index: usize) -> bool;
 
-    /// True if a member is in service apart from this attempt, so that it counts for the capacity of its zone.
-    fn in_service(&self, index: usize) -> bool {
-        self.eligible(index)
-    }
-
     /// True if a member lacks only a free place. The attempt then waits for it, and does not go to a backup.
     fn is_busy(&self, index: usize) -> bool {
         let _ = index;

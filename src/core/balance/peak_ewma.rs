@@ -151,7 +151,7 @@ fn median(
     for step in 0..tier.len().min(SAMPLE) {
         let slot = (start + step) % tier.len();
         let member = tier.member(slot);
-        if members.in_service(member)
+        if members.eligible(member)
             && let Some(estimate) = members.load(member).estimate(now, rest)
         {
             seen[len] = estimate;

@@ -96,7 +96,7 @@ impl ZoneSums {
         let (mut sum, mut known) = (0.0, 0.0);
         for slot in 0..tier.len() {
             let member = tier.member(slot);
-            if !members.in_service(member) {
+            if !members.eligible(member) {
                 continue;
             }
             let load = members.load(member);

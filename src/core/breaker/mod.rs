@@ -268,7 +268,7 @@ impl Breaker {
         rng: &mut Prng,
     ) -> BreakerAdmission {
         let change = if self.is_due(settings, now) {
-            self.tick(settings, now, rng)
+            self.tick(settings, now)
         } else {
             None
         };
@@ -339,7 +339,7 @@ impl Breaker {
 
     /// Applies changes that only depend on time. Called by admissions when one is due, and regularly by a timer so that
     /// states change, and gauges are right, without traffic.
-    pub fn tick(&self, settings: &BreakerSettings, now: Moment, _rng: &mut Prng) -> Option<Transition> {
+    pub fn tick(&self, settings: &BreakerSettings, now: Moment) -> Option<Transition> {
         if self.state() == BreakerState::Closed {
             return None;
         }
@@ -645,14 +645,7 @@ mod loom_tests {
             let other = Arc::clone(&breaker);
             let thread = loom::thread::spawn(move || {
                 let failure = AttemptOutcome::Failure(Origin::Remote);
-                other.record(
-                    &settings(),
-                    live.expect("closed"),
-                    failure,
-                    &Traits::none,
-                    at(1),
-                    &mut Prng::new(2),
-                );
+                other.record(&settings(), live.expect("closed"), failure, &Traits::none, at(1));
             });
             let mine = breaker
                 .admit(&settings(), &Traits::none, at(100), &mut Prng::new(3))

@@ -84,14 +84,9 @@ impl World {
 
     fn end(&mut self, permit: Permit, outcome: AttemptOutcome) {
         let traits_of = self.traits_of();
-        let change = self.breaker.record(
-            &self.settings,
-            permit,
-            outcome,
-            &|| traits_of,
-            at(self.now),
-            &mut self.rng,
-        );
+        let change = self
+            .breaker
+            .record(&self.settings, permit, outcome, &|| traits_of, at(self.now));
         self.note(change);
     }
 
@@ -114,7 +109,7 @@ impl World {
     }
 
     fn tick(&mut self) {
-        let change = self.breaker.tick(&self.settings, at(self.now), &mut self.rng);
+        let change = self.breaker.tick(&self.settings, at(self.now));
         self.note(change);
     }
 
@@ -703,7 +698,7 @@ fn scenario_45_threads_leave_nothing_behind() {
                             1 => FAILURE,
                             _ => AttemptOutcome::Success,
                         };
-                        breaker.record(settings, permit, outcome, &Traits::none, now, &mut rng);
+                        breaker.record(settings, permit, outcome, &Traits::none, now);
                     }
                     assert!(breaker.report(settings, now).probes <= 1);
                 }

@@ -9,7 +9,6 @@ use super::settings::{BreakerSettings, OUTAGE_FAILURES};
 use super::state::{BreakerCause, BreakerState, STATE_BITS, Transition};
 use crate::moment::Moment;
 use crate::outcome::AttemptOutcome;
-use crate::rng::Prng;
 use crate::sync::Ordering;
 use crate::window::{CallResult, WindowCounts};
 
@@ -23,7 +22,6 @@ impl Breaker {
         outcome: AttemptOutcome,
         traits_of: LazyTraits<'_>,
         now: Moment,
-        rng: &mut Prng,
     ) -> Option<Transition> {
         let view = self.view();
         match permit.kind {
@@ -38,7 +36,7 @@ impl Breaker {
                     self.row.end();
                     return None;
                 }
-                self.judge_in_doubt(settings, view, outcome, traits_of, now, rng)
+                self.judge_in_doubt(settings, view, outcome, traits_of, now)
             }
             PermitKind::Probe(place) => {
                 let place = Some(&place);
@@ -60,7 +58,6 @@ impl Breaker {
         outcome: AttemptOutcome,
         traits_of: LazyTraits<'_>,
         now: Moment,
-        rng: &mut Prng,
     ) -> Option<Transition> {
         let sample = sample(outcome)?;
         if sample != CallResult::Good {
@@ -84,7 +81,7 @@ impl Breaker {
                     self.locked(|inner| inner.ramp_success = true);
                 }
                 self.judge(settings, view, row, outcome, now)
-                    .or_else(|| self.tick(settings, now, rng))
+                    .or_else(|| self.tick(settings, now))
             }
             _ => None,
         }

@@ -391,7 +391,6 @@ impl<'a> Comparison<'a> {
                 (before.total > 0).then(|| before.unserved_share().max(LEAST_SHARE_ALONE))
             }
             Trouble::Failure | Trouble::Refusal => Some(0.5),
-            Trouble::Pushback => None,
         }
     }
 

@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::ejection;
-use crate::pages::Page;
+use crate::operation::OperationId;
 
 /// Way in which a request was not served that may be the nature of the request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -14,9 +14,7 @@ pub enum Trouble {
     Silence,
     /// The same for any other page, which may be a long poll. That counts only where siblings get the same requests,
     /// and once for each page.
-    LongWait(Page),
-    /// Never reported: 429 and `RESOURCE_EXHAUSTED` are [rejections](super::Rejection).
-    Pushback,
+    LongWait(OperationId),
     /// A failure, where a key decides which endpoint gets a request.
     Failure,
     /// The same for [`super::FailureStage::RefusedBehind`].
@@ -26,7 +24,7 @@ pub enum Trouble {
 impl Trouble {
     /// Trouble of an overdue response.
     #[must_use]
-    pub(crate) const fn overdue(page: Page, is_quicker: bool) -> Self {
+    pub(crate) const fn overdue(page: OperationId, is_quicker: bool) -> Self {
         if is_quicker {
             Self::Silence
         } else {
@@ -45,7 +43,6 @@ impl Trouble {
     fn write(self, f: &mut fmt::Formatter<'_>, which: fmt::Arguments<'_>, usual: f64) -> fmt::Result {
         let what = match self {
             Self::Silence | Self::LongWait(_) => "got no response in time",
-            Self::Pushback => "were turned away as too many",
             Self::Failure => "failed",
             Self::Refusal => "were refused behind its sidecar",
         };

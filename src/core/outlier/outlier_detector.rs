@@ -270,6 +270,7 @@ impl OutlierDetector {
 
     /// True if endpoints failed together at the last sweep.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn is_correlated(&self) -> bool {
         *self.lock()
     }

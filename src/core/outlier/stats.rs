@@ -566,7 +566,7 @@ impl EndpointStats {
 pub(super) fn threshold(settings: &OutlierSettings, trouble: Trouble) -> Option<u32> {
     let threshold = match trouble {
         Trouble::Silence | Trouble::LongWait(_) | Trouble::Refusal => settings.consecutive_local_errors,
-        Trouble::Pushback | Trouble::Failure => settings.consecutive_gateway_errors,
+        Trouble::Failure => settings.consecutive_gateway_errors,
     };
     threshold.map(NonZeroU32::get)
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::{Choice, Trouble};
 use crate::moment::Moment;
-use crate::pages::Page;
+use crate::operation::OperationId;
 
 /// Precision of the time of the last success, so that a busy endpoint does not write it with each one.
 const GRAIN: Duration = Duration::from_millis(10);
@@ -86,7 +86,7 @@ impl Streak {
         now: Moment,
     ) -> Option<u32> {
         let key = match (choice, trouble) {
-            (_, Trouble::LongWait(Page(key))) | (Choice::Key(key), _) => Some(key),
+            (_, Trouble::LongWait(OperationId(key))) | (Choice::Key(key), _) => Some(key),
             _ => None,
         };
         let served = self.served();

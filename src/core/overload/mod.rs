@@ -46,7 +46,7 @@ use self::limit::Episode;
 use self::operations::Operation;
 use self::state::{Abandonment, State};
 use crate::moment::Moment;
-use crate::pages::Page;
+use crate::operation::OperationId;
 use crate::queue::fair::Flow;
 
 /// Number of requests that may wait unless `max_queue` is explicit. They would otherwise wait at the server, where each of them
@@ -105,7 +105,7 @@ impl Sent {
 /// The operation that a request asks for, and its client.
 #[derive(Debug, Clone, Copy)]
 pub struct Source {
-    page: Page,
+    page: OperationId,
     client: u128,
     is_exempt: bool,
 }
@@ -113,7 +113,7 @@ pub struct Source {
 impl Source {
     /// Describes a request. `client` identifies its caller, for example by the bits of an address.
     #[must_use]
-    pub const fn new(page: Page, client: u128) -> Self {
+    pub const fn new(page: OperationId, client: u128) -> Self {
         Self {
             page,
             client,
@@ -129,7 +129,7 @@ impl Source {
 
     /// The operation.
     #[must_use]
-    pub const fn page(self) -> Page {
+    pub const fn page(self) -> OperationId {
         self.page
     }
 

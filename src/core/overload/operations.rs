@@ -8,10 +8,8 @@ use std::time::Duration;
 use super::evidence::LEAST_WATCH;
 use super::normal::Normal;
 use crate::moment::Moment;
-use crate::pages::Page;
+use crate::operation::{OperationId, OperationTable};
 
-/// Greatest number of operations that are remembered for one service.
-const MOST_OPERATIONS: usize = 64;
 /// Number of clients in a row that have to give up on an operation before it can be held back.
 const STARVES_FROM: u32 = 3;
 /// Number of clients in a row that have to give up on an operation before it is reported, and the time for which it then is.
@@ -106,30 +104,20 @@ impl Operation {
 /// The most common operations of a service, and all rare ones as one.
 #[derive(Debug, Default)]
 pub(super) struct Operations {
-    known: Vec<(Page, Operation)>,
+    known: OperationTable<OperationId, Operation>,
     /// Its normal behaviour is that of the whole service, because nothing better is known about a new path.
     pub(super) rare: Operation,
 }
 
 impl Operations {
-    pub(super) fn get(&self, page: Page) -> Option<&Operation> {
-        let mut known = self.known.iter();
-        known
-            .find(|(known, _)| *known == page)
-            .map(|(_, operation)| operation)
+    pub(super) fn get(&self, id: OperationId) -> Option<&Operation> {
+        self.known.get(id)
     }
 
     /// Finds an operation, or adds it as one that has never been answered.
-    pub(super) fn remember(&mut self, page: Page, now: Moment) -> &mut Operation {
-        let found = self.known.iter().position(|(known, _)| *known == page);
-        let index = found.unwrap_or_else(|| {
-            if self.known.len() == MOST_OPERATIONS {
-                self.forget_one();
-            }
-            self.known.push((page, Operation::default()));
-            self.known.len() - 1
-        });
-        let operation = &mut self.known[index].1;
+    pub(super) fn remember(&mut self, id: OperationId, now: Moment) -> &mut Operation {
+        let expiry = |operation: &Operation| operation.normal.retained_until().max(operation.updated);
+        let operation = self.known.entry(id, expiry);
         if operation.normal.time().is_none() {
             operation.updated = now;
         }
@@ -137,17 +125,19 @@ impl Operations {
     }
 
     /// True if the clients of an operation have not been served since `since`.
-    pub(super) fn is_starving(&self, page: Page, since: Moment) -> bool {
-        let own = self.get(page);
+    pub(super) fn is_starving(&self, id: OperationId, since: Moment) -> bool {
+        let own = self.get(id);
         let is_starved =
             |operation: &Operation| operation.missed.is_some() && operation.starved >= Some(since);
         own.is_some_and(is_starved) || (own.is_none_or(|own| own.normal.is_rare()) && is_starved(&self.rare))
     }
 
     /// Gives an operation its name, if it may have to be reported.
-    pub(super) fn name(&mut self, page: Page, name: impl FnOnce() -> String) {
-        let found = self.known.iter_mut().find(|(known, _)| *known == page);
-        let abandoned = found.and_then(|(_, operation)| operation.abandoned.as_mut());
+    pub(super) fn name(&mut self, id: OperationId, name: impl FnOnce() -> String) {
+        let abandoned = self
+            .known
+            .get_mut(id)
+            .and_then(|operation| operation.abandoned.as_mut());
         if let Some(abandoned) = abandoned.filter(|abandoned| abandoned.name.is_empty()) {
             abandoned.name = name();
         }
@@ -165,13 +155,5 @@ impl Operations {
             .collect();
         found.sort_by_key(|abandoned| std::cmp::Reverse(abandoned.count));
         found
-    }
-
-    fn forget_one(&mut self) {
-        let expiry = |operation: &Operation| operation.normal.retained_until().max(operation.updated);
-        let first = (0..self.known.len()).min_by_key(|index| expiry(&self.known[*index].1));
-        if let Some(index) = first {
-            self.known.swap_remove(index);
-        }
     }
 }

@@ -9,7 +9,7 @@ use super::operations::{Operation, Operations};
 use super::{AttemptEnd, Sent, Slot, Source};
 use crate::blame::{FIRST_LOOK, is_far_longer, was_patient};
 use crate::moment::Moment;
-use crate::pages::Page;
+use crate::operation::OperationId;
 
 #[derive(Debug, Default)]
 pub(super) struct State {
@@ -62,7 +62,7 @@ impl State {
     }
 
     /// Takes a sample of the good responses.
-    pub(super) fn learn(&mut self, page: Page, took: Duration, sent: Sent, now: Moment) {
+    pub(super) fn learn(&mut self, page: OperationId, took: Duration, sent: Sent, now: Moment) {
         let ahead = sent.ahead;
         self.operations.rare.normal.learn(took, ahead, now);
         let own = &mut self.operations.remember(page, now).normal;
@@ -90,7 +90,7 @@ impl State {
 
     pub(super) fn answered(
         &mut self,
-        (sent, page): (Moment, Page),
+        (sent, page): (Moment, OperationId),
         slot: Option<&Slot>,
         (end, took): (AttemptEnd, Duration),
         now: Moment,
@@ -138,7 +138,7 @@ impl State {
     pub(super) fn classify(
         &mut self,
         wasted: &Wasted,
-        page: Page,
+        page: OperationId,
         end: AttemptEnd,
         now: Moment,
     ) -> Abandonment {

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use crate::moment::Moment;
-use crate::pages::Page;
+use crate::operation::OperationId;
 use crate::rng::scramble;
 
 const OPERATIONS: usize = 256;
@@ -25,7 +25,7 @@ pub struct Flow {
 impl Flow {
     /// The flow of a request. `caller` is any number that identifies its sender.
     #[must_use]
-    pub(crate) const fn new(page: Page, caller: u128) -> Self {
+    pub(crate) const fn new(page: OperationId, caller: u128) -> Self {
         let caller = scramble(caller as u64 ^ scramble((caller >> 64) as u64));
         Self {
             operation: (page.0 as usize % OPERATIONS) as u16,
@@ -188,7 +188,7 @@ mod tests {
     use crate::shed::Priority;
 
     fn flow(path: &str, caller: u128) -> Flow {
-        Flow::new(Page::of("GET", path, None), caller)
+        Flow::new(OperationId::of("GET", path, None), caller)
     }
 
     fn line(flows: &[(Flow, Priority)]) -> Line<Flow> {
@@ -201,7 +201,7 @@ mod tests {
     }
 
     fn next(line: &mut Line<Flow>, shares: &Shares) -> Option<Flow> {
-        let next = line.next_by(Moment::ZERO, |_| {}, |flow| shares.rank(*flow));
+        let next = line.next(Moment::ZERO, |_| {}, |flow| shares.rank(*flow));
         next.map(|(_, flow)| *flow)
     }
 

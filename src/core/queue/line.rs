@@ -155,19 +155,9 @@ impl<T> Line<T> {
         Ok(Spot { class, ticket })
     }
 
-    /// The request to be served next. Requests found on the way whose time is over go to `late`.
-    pub(crate) fn next(&mut self, now: Moment, mut late: impl FnMut(T)) -> Option<(Spot, &T)> {
-        let classes = Priority::ALL.into_iter().zip(&mut self.classes).rev();
-        for (class, queue) in classes {
-            if let Some((ticket, handle)) = queue.front(now, &mut late) {
-                return Some((Spot { class, ticket }, handle));
-            }
-        }
-        None
-    }
-
-    /// Like [`Line::next`], but within a class the lowest [rank](crate::queue::fair::Shares::rank) goes first.
-    pub fn next_by(
+    /// The request to be served next; within a class the lowest [rank](crate::queue::fair::Shares::rank) goes first. Requests
+    /// found on the way whose time is over go to `late`.
+    pub fn next(
         &mut self,
         now: Moment,
         mut late: impl FnMut(T),
@@ -175,7 +165,7 @@ impl<T> Line<T> {
     ) -> Option<(Spot, &T)> {
         let mut classes = Priority::ALL.into_iter().zip(&mut self.classes).rev();
         classes.find_map(|(class, queue)| {
-            let (ticket, handle) = queue.front_by(now, &mut late, &rank)?;
+            let (ticket, handle) = queue.front(now, &mut late, &rank)?;
             Some((Spot { class, ticket }, handle))
         })
     }
@@ -211,7 +201,7 @@ mod tests {
     }
 
     fn next(line: &mut Line<u32>, now: u64) -> Option<u32> {
-        line.next(at(now), drop).map(|(_, who)| *who)
+        line.next(at(now), drop, |_| Some(0)).map(|(_, who)| *who)
     }
 
     #[test]
@@ -311,7 +301,10 @@ mod tests {
                 }
                 self.limit.release();
                 let mut late = 0;
-                let next = self.line.next(end, |_| late += 1).map(|(spot, _)| spot);
+                let next = self
+                    .line
+                    .next(end, |_| late += 1, |_| Some(0))
+                    .map(|(spot, _)| spot);
                 self.refused += late;
                 if let Some(spot) = next
                     && self.enter(end)
@@ -385,7 +378,7 @@ mod tests {
             for (class, patience, pause, leave) in steps {
                 now += pause;
                 if leave {
-                    let served = line.next(at(now), |_| out += 1).map(|(spot, who)| (spot, *who));
+                    let served = line.next(at(now), |_| out += 1, |_| Some(0)).map(|(spot, who)| (spot, *who));
                     if let Some((spot, who)) = served {
                         let class = spot.class;
                         prop_assert!(spot.until() > at(now));
@@ -413,7 +406,7 @@ mod tests {
                 prop_assert!(line.len() <= 6);
             }
             for _ in 0..=6 {
-                line.next(Moment::FAR_FUTURE, |_| out += 1);
+                line.next(Moment::FAR_FUTURE, |_| out += 1, |_| Some(0));
             }
             prop_assert_eq!(out, pushed);
             prop_assert!(line.is_empty());

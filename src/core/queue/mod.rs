@@ -40,7 +40,6 @@ pub struct Queue<T> {
 struct WaitingRequest<T> {
     ticket: u64,
     handle: T,
-    since: Moment,
     until: Moment,
 }
 
@@ -113,7 +112,6 @@ impl<T> Queue<T> {
         self.waiting.push_back(WaitingRequest {
             ticket,
             handle,
-            since: now,
             until,
         });
         Ok(Ticket {
@@ -122,38 +120,10 @@ impl<T> Queue<T> {
         })
     }
 
-    /// Removes the request to be served now; returns it with the time it waited. Requests found on the way whose time is
-    /// over go to `late`.
-    pub(crate) fn pop(&mut self, now: Moment, late: impl FnMut(T)) -> Option<(T, Duration)> {
-        let standing = self.is_standing(now);
-        self.drop_late(standing, now, late);
-        let waiting = if standing {
-            self.waiting.pop_back()
-        } else {
-            self.waiting.pop_front()
-        }?;
-        Some((waiting.handle, now.since(waiting.since)))
-    }
-
-    /// The request that [`Queue::pop`] would return, without removing it.
-    pub(crate) fn front(&mut self, now: Moment, late: impl FnMut(T)) -> Option<(Ticket, &T)> {
-        let standing = self.is_standing(now);
-        self.drop_late(standing, now, late);
-        let waiting = if standing {
-            self.waiting.back()
-        } else {
-            self.waiting.front()
-        }?;
-        let ticket = Ticket {
-            number: waiting.ticket,
-            until: waiting.until,
-        };
-        Some((ticket, &waiting.handle))
-    }
-
-    /// The request with the lowest rank and, among equals, the one that [`Queue::front`] prefers. One without a rank is passed
-    /// over. If the order of arrival has to be kept, all ranks are equal.
-    pub(crate) fn front_by(
+    /// The request to be served now, without removing it: the one with the lowest rank and, among equals, the oldest, or the
+    /// youngest if the queue stands. One without a rank is passed over. If the order of arrival has to be kept, all ranks are
+    /// equal. Requests found on the way whose time is over go to `late`.
+    pub(crate) fn front(
         &mut self,
         now: Moment,
         late: impl FnMut(T),
@@ -264,8 +234,9 @@ mod tests {
 
     fn pop(queue: &mut Queue<u32>, now: u64) -> (Option<u32>, Vec<u32>) {
         let mut late = Vec::new();
-        let served = queue.pop(at(now), |who| late.push(who));
-        (served.map(|(who, _)| who), late)
+        let front = queue.front(at(now), |who| late.push(who), |_| Some(0));
+        let ticket = front.map(|(ticket, _)| ticket);
+        (ticket.and_then(|ticket| queue.remove(ticket)), late)
     }
 
     #[test]
@@ -283,7 +254,7 @@ mod tests {
             push(&mut queue, who, 1000, 0);
         }
         assert_eq!(pop(&mut queue, 99), (Some(0), vec![]));
-        assert_eq!(queue.pop(at(99), drop), Some((1, Duration::from_millis(99))));
+        assert_eq!(pop(&mut queue, 99), (Some(1), vec![]));
     }
 
     #[test]
@@ -321,8 +292,11 @@ mod tests {
         push(&mut queue, 0, 50, 0);
         let first = push(&mut queue, 1, 1000, 0);
         let last = push(&mut queue, 2, 1000, 0);
-        let front =
-            |queue: &mut Queue<u32>, now| queue.front(at(now), drop).map(|(ticket, who)| (ticket, *who));
+        let front = |queue: &mut Queue<u32>, now| {
+            queue
+                .front(at(now), drop, |_| Some(0))
+                .map(|(ticket, who)| (ticket, *who))
+        };
         assert_eq!(front(&mut queue, 49).map(|(_, who)| who), Some(0));
         assert_eq!(
             front(&mut queue, 50),
@@ -406,8 +380,8 @@ mod tests {
                         }
                     }
                     Step::Pop => {
-                        let mut late = Vec::new();
-                        if let Some((who, _)) = queue.pop(at(now), |who| late.push(who)) {
+                        let (served, late) = pop(&mut queue, now);
+                        if let Some(who) = served {
                             prop_assert!(now < untils[who as usize]);
                             out.push(who);
                         }

@@ -8,6 +8,7 @@ use std::fmt::Debug;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_core::backoff::exponential;
 use bellwether_translate::{Key, Kind, Name, Object};
 use futures_util::StreamExt as _;
 use kube::core::{ApiResource, DynamicObject, PartialObjectMeta};
@@ -35,6 +36,13 @@ pub(super) enum Update<T> {
     Remove(T),
 }
 
+/// The API server that a task watches, and where it reports changes and failures.
+struct Feed<C> {
+    client: Client,
+    changes: mpsc::Sender<C>,
+    health: Arc<Health>,
+}
+
 pub(super) fn start_all(
     tasks: &mut JoinSet<()>,
     client: &Client,
@@ -42,31 +50,26 @@ pub(super) fn start_all(
     changes: &mpsc::Sender<Change>,
     health: &Arc<Health>,
 ) {
+    let feed = || Feed {
+        client: client.clone(),
+        changes: changes.clone(),
+        health: Arc::clone(health),
+    };
     for kind in Kind::ALL {
-        tasks.spawn(watch_kind(
-            client.clone(),
-            kind,
-            changes.clone(),
-            Arc::clone(health),
-        ));
+        tasks.spawn(watch_kind(feed(), kind));
     }
     for part in Part::ALL {
         let config = Config::default().labels(&workloads::selector(controller_name));
-        tasks.spawn(watch_part(
-            client.clone(),
-            part,
-            config,
-            changes.clone(),
-            Arc::clone(health),
-        ));
+        tasks.spawn(watch_part(feed(), part, config));
     }
 }
 
-async fn watch_kind(client: Client, kind: Kind, changes: mpsc::Sender<Change>, health: Arc<Health>) {
+async fn watch_kind(feed: Feed<Change>, kind: Kind) {
+    let Feed { client, changes, .. } = &feed;
     let mut problem = Problem::default();
     let mut is_listed = false;
     loop {
-        let resource = match served(&client, kind).await {
+        let resource = match served(client, kind).await {
             Ok(Some(resource)) => resource,
             Ok(None) => {
                 problem.report(format!(
@@ -88,62 +91,28 @@ async fn watch_kind(client: Client, kind: Kind, changes: mpsc::Sender<Change>, h
         problem.end();
         drop(changes.send(Change::Served(kind, resource.clone())).await);
         if kind.is_fetched() {
-            let api = Api::<PartialObjectMeta<DynamicObject>>::all_with(client.clone(), &resource);
             let read = |object: PartialObjectMeta<DynamicObject>| -> (Key, String) {
                 (
                     name_of(&object).of(kind),
                     object.metadata.resource_version.unwrap_or_default(),
                 )
             };
-            watch(
-                api,
-                &resource,
-                Config::default(),
-                read,
-                |update| Change::Versions(kind, update),
-                &changes,
-                &health,
-            )
-            .await;
+            let wrap = |update| Change::Versions(kind, update);
+            watch(&feed, &resource, Config::default(), read, wrap).await;
         } else {
-            let api = Api::all_with(client.clone(), &resource);
             let read = |object| Object::read(kind, &to_json(object));
-            watch(
-                api,
-                &resource,
-                Config::default(),
-                read,
-                |update| Change::Objects(kind, update),
-                &changes,
-                &health,
-            )
-            .await;
+            let wrap = |update| Change::Objects(kind, update);
+            watch(&feed, &resource, Config::default(), read, wrap).await;
         }
         sleep(PAUSE).await;
     }
 }
 
-async fn watch_part(
-    client: Client,
-    part: Part,
-    config: Config,
-    changes: mpsc::Sender<Change>,
-    health: Arc<Health>,
-) {
-    let resource = part.resource();
+async fn watch_part(feed: Feed<Change>, part: Part, config: Config) {
+    let read = |object: DynamicObject| (name_of(&object), to_json(object));
+    let wrap = |update| Change::Parts(part, update);
     loop {
-        let api = Api::all_with(client.clone(), &resource);
-        let read = |object: DynamicObject| (name_of(&object), to_json(object));
-        watch(
-            api,
-            &resource,
-            config.clone(),
-            read,
-            |update| Change::Parts(part, update),
-            &changes,
-            &health,
-        )
-        .await;
+        watch(&feed, &part.resource(), config.clone(), read, wrap).await;
         sleep(PAUSE).await;
     }
 }
@@ -158,18 +127,14 @@ pub(super) async fn watch_always<T, C>(
     changes: mpsc::Sender<C>,
     health: Arc<Health>,
 ) {
+    let feed = Feed {
+        client,
+        changes,
+        health,
+    };
     loop {
-        let api = Api::all_with(client.clone(), &resource);
-        watch(
-            api,
-            &resource,
-            config.clone(),
-            |object| read(&to_json(object)),
-            &wrap,
-            &changes,
-            &health,
-        )
-        .await;
+        let read = |object| read(&to_json(object));
+        watch(&feed, &resource, config.clone(), read, &wrap).await;
         sleep(PAUSE).await;
     }
 }
@@ -186,21 +151,16 @@ pub(super) async fn mirror<T: Clone + PartialEq>(
     mirror: tokio::sync::watch::Sender<Mirror<T>>,
     health: Arc<Health>,
 ) {
-    let (sender, mut updates) = mpsc::channel(1);
+    let (changes, mut updates) = mpsc::channel(1);
+    let feed = Feed {
+        client,
+        changes,
+        health,
+    };
     let watching = async {
         loop {
-            let api = Api::all_with(client.clone(), &resource);
             let read = |object: DynamicObject| (name_of(&object), read(&to_json(object)));
-            watch(
-                api,
-                &resource,
-                config.clone(),
-                read,
-                |update| update,
-                &sender,
-                &health,
-            )
-            .await;
+            watch(&feed, &resource, config.clone(), read, |update| update).await;
             // A kind that is not served has no objects.
             mirror.send_modify(|known| _ = known.get_or_insert_default());
             sleep(ABSENT_PAUSE).await;
@@ -238,23 +198,23 @@ async fn served(client: &Client, kind: Kind) -> Result<Option<ApiResource>, api:
 
 /// Ends when the API server may no longer have this resource.
 async fn watch<K, T, C>(
-    api: Api<K>,
+    feed: &Feed<C>,
     resource: &ApiResource,
     config: Config,
     read: impl Fn(K) -> T,
     wrap: impl Fn(Update<T>) -> C,
-    changes: &mpsc::Sender<C>,
-    health: &Health,
 ) where
-    K: Resource + Clone + DeserializeOwned + Debug + Send + 'static,
+    K: Resource<DynamicType = ApiResource> + Clone + DeserializeOwned + Debug + Send + 'static,
 {
+    let Feed { changes, health, .. } = feed;
+    let api = Api::<K>::all_with(feed.client.clone(), resource);
     let source = format!("{} {config:?}", resource.plural);
     let config = config.timeout(api::WATCH_SECONDS);
     let mut events = Box::pin(watcher::watcher(api.clone(), config.clone()));
     let mut started = Instant::now();
     let mut list = Vec::new();
     let mut problem = Problem::default();
-    let mut pause = PAUSE;
+    let mut failures = 0;
     while let Some(event) = events.next().await {
         let update = match event {
             Ok(Event::Init) => {
@@ -283,10 +243,10 @@ async fn watch<K, T, C>(
                 }
                 // A list alone does not shorten the pause, because the watch after it may fail each time.
                 if started.elapsed() > MAX_PAUSE {
-                    pause = PAUSE;
+                    failures = 0;
                 }
-                sleep(pause).await;
-                pause = (pause * 2).min(MAX_PAUSE);
+                sleep(exponential(PAUSE, failures, MAX_PAUSE)).await;
+                failures = failures.saturating_add(1);
                 events.set(watcher::watcher(api.clone(), config.clone()));
                 started = Instant::now();
                 continue;

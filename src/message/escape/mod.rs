@@ -16,7 +16,8 @@ use http::{HeaderName, header};
 
 use self::markup::{MarkupPlace, MarkupScanner};
 use self::url::{EmbeddedUrl, UrlState, host_part};
-use super::path::{escape, is_plain_byte, push_escape};
+use super::path::{escape, is_plain_byte};
+use percent_encoding::percent_encode_byte;
 
 /// Kind of text that a template makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -281,7 +282,7 @@ impl UrlPart {
             if is_kept(byte) || (is_path && byte == b'%' && escape(&value.as_bytes()[at + 1..]).is_some()) {
                 out.push(char::from(byte));
             } else {
-                push_escape(&mut out, byte);
+                out.push_str(percent_encode_byte(byte));
             }
         }
         Cow::Owned(out)
@@ -312,7 +313,7 @@ impl Quoting {
             match (self, c) {
                 (Self::Parameter | Self::CookieName, _) => {
                     for byte in c.encode_utf8(&mut [0; 4]).bytes() {
-                        push_escape(out, byte);
+                        out.push_str(percent_encode_byte(byte));
                     }
                 }
                 (Self::Inert, _) => out.push('_'),

@@ -100,12 +100,7 @@ pub struct ClassifiedOperation {
     pub why: ClassifiedBy,
 }
 
-impl ClassifiedOperation {
-    /// True if a write may be repeated when it has an idempotency key, whatever its method.
-    pub(crate) const fn may_be_replayed_with_key(self) -> bool {
-        matches!(self.why, ClassifiedBy::GrpcIdempotent)
-    }
-}
+impl ClassifiedOperation {}
 
 /// Result of [`Rules::classify`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

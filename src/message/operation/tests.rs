@@ -212,15 +212,6 @@ fn leadership_25_an_unknown_grpc_method_is_a_write() {
 }
 
 #[test]
-fn only_an_idempotent_write_may_be_replayed_with_a_key() {
-    let call = |name: &str| request(&format!("POST /shop.v1.Cart/{name}")).answer(&grpc_methods());
-    let replayable =
-        |answer| matches!(answer, Classification::Is(verdict) if verdict.may_be_replayed_with_key());
-    assert!(replayable(call("Put")));
-    assert!(!replayable(call("Get")) && !replayable(call("Add")));
-}
-
-#[test]
 fn the_table_is_believed_before_the_descriptor_set() {
     let mut methods = GrpcMethods::default();
     methods.add("a.B/Get", Idempotency::NoSideEffects);

@@ -210,20 +210,15 @@ impl Rewrite {
         Ok(Some(target))
     }
 
-    /// Host for the service, or `None` for the client's. Also `None` if all fields of the template are empty, because no service
-    /// accepts an empty host.
-    pub(crate) fn host(&self, values: &TemplateValues<'_>) -> Option<String> {
-        self.host_with(values, RequestValues::none())
-    }
-
-    /// Fields that [`Self::host_with`] needs.
+    /// Fields that [`Self::host`] needs.
     pub fn request_fields(&self) -> impl Iterator<Item = &RequestField> {
         self.host.iter().flat_map(Template::request_fields)
     }
 
-    /// Host for the service, with the values of further fields.
+    /// Host for the service, or `None` for the client's. Also `None` if all fields of the template are empty, because no service
+    /// accepts an empty host.
     #[must_use]
-    pub fn host_with(&self, values: &TemplateValues<'_>, more: &RequestValues) -> Option<String> {
+    pub fn host(&self, values: &TemplateValues<'_>, more: &RequestValues) -> Option<String> {
         let host = self.host.as_ref()?.render_with(values, more, &[]);
         (!host.is_empty()).then_some(host)
     }
@@ -498,8 +493,11 @@ mod tests {
     #[test]
     fn a_host_may_name_the_endpoint() {
         let rewrite = Rewrite::new(None, Some("{endpoint}")).unwrap();
-        assert_eq!(rewrite.host(&values()).unwrap(), "10.0.0.11:8080");
-        assert_eq!(Rewrite::default().host(&values()), None);
+        assert_eq!(
+            rewrite.host(&values(), RequestValues::none()).unwrap(),
+            "10.0.0.11:8080"
+        );
+        assert_eq!(Rewrite::default().host(&values(), RequestValues::none()), None);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 //!
 //! The parser is a pure function of the bytes received so far: it asks for more, returns the header with its length, or fails,
 //! each at the earliest byte that decides. It is in a file of its own so that a fuzz target can include it. Invariants: a prefix
-//! of a valid header is never an error; headers longer than [`MAX_HEADER`] bytes are refused; more bytes do not change a result.
+//! of a valid header is never an error; headers longer than their version allows are refused; more bytes do not change a result.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::str::FromStr;
@@ -45,7 +45,7 @@ pub enum ParseError {
     /// The bytes begin like a header but violate its grammar.
     #[error("malformed PROXY header: {0}")]
     Malformed(&'static str),
-    /// The header is longer than [`MAX_HEADER`].
+    /// The header is longer than its version allows.
     #[error("the PROXY header is too long")]
     TooLong,
 }
@@ -71,9 +71,6 @@ pub fn encode(version: ProxyVersion, header: &Header, out: &mut Vec<u8>) {
         ProxyVersion::V2 => encode_v2(header, out),
     }
 }
-
-/// Greatest length of a header in bytes.
-pub(crate) const MAX_HEADER: usize = V2_FIXED + V2_MAX_PAYLOAD;
 
 const V1_SIGNATURE: &[u8] = b"PROXY ";
 /// Section 2.1: the longest line, including CRLF.
@@ -461,7 +458,7 @@ mod tests {
         fn no_header_is_waited_for_beyond_the_bound(length: u16, command in prop_oneof![Just(0x20_u8), Just(0x21)]) {
             let length = length.to_be_bytes();
             let head = [V2_SIGNATURE, &[command, 0x00], &length].concat();
-            let bytes = [head, vec![0; MAX_HEADER - V2_FIXED]].concat();
+            let bytes = [head, vec![0; V2_MAX_PAYLOAD]].concat();
             prop_assert_ne!(parse(&bytes), Ok(None));
         }
     }

@@ -428,9 +428,9 @@ fn is_pkcs12(bytes: &[u8]) -> bool {
 
 /// Normalises PEM text: other encodings, blanks around lines, and blocks in a single line.
 fn tidy(bytes: &[u8]) -> Vec<u8> {
-    let text = text::utf8(bytes);
+    let text = text::lossy(bytes);
     let mut tidy = Vec::with_capacity(text.len());
-    let mut rest = &*text;
+    let mut rest = text.as_bytes();
     while let Some(at) = memchr::memmem::find(rest, DASHES) {
         let (before, marker) = rest.split_at(at);
         add_lines(&mut tidy, before);

@@ -159,7 +159,7 @@ impl ClientCertVerifier for NamedClients {
     }
 }
 
-/// Accepts every certificate whose key the client has. [`super::ServerTls::accept_with`] verifies it after the handshake, also that of
+/// Accepts every certificate whose key the client has. [`super::ServerTls::accept`] verifies it after the handshake, also that of
 /// a resumed session, and forgets an invalid one.
 #[derive(Debug)]
 struct AnyClients {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use rustls::server::Acceptor;
 
 use super::{
-    Alpn, ClientSettings, ClientTls, HandshakeError, HandshakeFailure, MinVersion, NamePattern,
+    Alpn, ClientRules, ClientSettings, ClientTls, HandshakeError, HandshakeFailure, MinVersion, NamePattern,
     ServerSettings, ServerTls, SpiffePeers, TlsInfo, TlsProblem, WorkloadIdentity,
 };
 use crate::Io;
@@ -85,14 +85,18 @@ impl MeshTls {
             insecure_skip_verify: false,
             alpn: Vec::new(),
         })?;
-        let server = ServerTls::load(&ServerSettings {
-            certificates: Vec::new(),
-            acme: None,
-            spiffe,
-            min_version: MinVersion::Tls12,
-            client_auth: None,
-            alpn: vec![Alpn::MeshHttp, Alpn::MeshTcp, Alpn::Http2, Alpn::Http1],
-        })?;
+        let server = ServerTls::load(
+            &ServerSettings {
+                certificates: Vec::new(),
+                acme: None,
+                spiffe,
+                min_version: MinVersion::Tls12,
+                client_auth: None,
+                alpn: vec![Alpn::MeshHttp, Alpn::MeshTcp, Alpn::Http2, Alpn::Http1],
+            },
+            &ClientRules::default(),
+            None,
+        )?;
         Ok(Self {
             identity,
             client: Arc::new(client),

@@ -145,6 +145,7 @@ impl ClientCertVerifier for PinnedClients {
 
 #[cfg(test)]
 mod tests {
+    use crate::tls::ClientRules;
     use std::fs;
 
     use base64::prelude::{BASE64_STANDARD_NO_PAD, Engine as _};
@@ -186,7 +187,7 @@ mod tests {
             folder.self_signed("named", NAMED),
             folder.self_signed("a.test", NAMELESS),
         ] {
-            let server = ServerTls::load(&serving(&[&own])).unwrap();
+            let server = ServerTls::load(&serving(&[&own]), &ClientRules::default(), None).unwrap();
             let client = pinning(&folder, &own);
             handshake(&client, &server, "a.test").await.0.unwrap();
             let other = handshake(&client, &server, "b.test").await.0;
@@ -197,7 +198,7 @@ mod tests {
             ..NAMED
         };
         let old = folder.self_signed("old", expired);
-        let server = ServerTls::load(&serving(&[&old])).unwrap();
+        let server = ServerTls::load(&serving(&[&old]), &ClientRules::default(), None).unwrap();
         let late = handshake(&pinning(&folder, &old), &server, "a.test").await.0;
         assert_eq!(failure(late), HandshakeFailure::Expired);
     }
@@ -281,7 +282,7 @@ mod tests {
                 }
             }
         }
-        let server = ServerTls::load(&serving(&[&own])).unwrap();
+        let server = ServerTls::load(&serving(&[&own]), &ClientRules::default(), None).unwrap();
         let other = handshake(&pinning(&folder, &own), &server, "b.test").await.0;
         assert_eq!(failure(other), HandshakeFailure::WrongName);
     }
@@ -295,7 +296,7 @@ mod tests {
         fs::write(ca.ca(), both).unwrap();
         let client = ClientTls::load(&trusting(&ca)).unwrap();
         for (shown, is_trusted) in [(&own, true), (&issued, true), (&other, false)] {
-            let server = ServerTls::load(&serving(&[shown])).unwrap();
+            let server = ServerTls::load(&serving(&[shown]), &ClientRules::default(), None).unwrap();
             let found = handshake(&client, &server, "a.test").await.0;
             assert_eq!(found.is_ok(), is_trusted, "{shown:?}");
         }
@@ -315,7 +316,7 @@ mod tests {
                 client_auth: Some(auth),
                 ..serving(&[&own])
             };
-            ServerTls::load(&settings).unwrap()
+            ServerTls::load(&settings, &ClientRules::default(), None).unwrap()
         };
         let client = |identity| {
             let settings = ClientSettings {

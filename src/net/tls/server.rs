@@ -138,17 +138,11 @@ impl TrustedIssuers {
 impl ServerTls {
     /// Reads all files and builds the configuration for handshakes. **Blocks** on the file system.
     ///
-    /// # Errors
-    /// All problems of the files, not only the first one.
-    pub fn load(settings: &ServerSettings) -> Result<Self, Vec<TlsProblem>> {
-        Self::load_with(settings, &ClientRules::default(), None)
-    }
-
-    /// As [`Self::load`], or as [`Self::load_next`] of `before`, with further rules for clients.
+    /// Clients of `before` can resume their sessions with the result, which serves a listener that stays while its settings change.
     ///
     /// # Errors
-    /// As [`Self::load`].
-    pub fn load_with(
+    /// All problems of the files, not only the first one.
+    pub fn load(
         settings: &ServerSettings,
         clients: &ClientRules,
         before: Option<&Self>,
@@ -162,17 +156,7 @@ impl ServerTls {
         })
     }
 
-    /// As [`Self::load`], but clients of `self` can resume their sessions with the result.
-    ///
-    /// For a new configuration: the listener stays, but its settings may have changed.
-    ///
-    /// # Errors
-    /// As [`Self::load`].
-    pub(crate) fn load_next(&self, settings: &ServerSettings) -> Result<Self, Vec<TlsProblem>> {
-        Self::load_with(settings, &self.clients, Some(self))
-    }
-
-    /// As [`Self::load_next`] of `before`, for settings that return after it. **Blocks** on the file system.
+    /// As [`Self::load`] of `before`, for settings that return after it. **Blocks** on the file system.
     ///
     /// # Errors
     /// As [`Self::load`].
@@ -238,23 +222,11 @@ impl ServerTls {
         self.live.load().files.paths()
     }
 
-    /// Makes the handshake with a client. The caller limits the time.
+    /// Makes the handshake with a client. The caller limits the time. `alpn` replaces the protocols of the settings.
     ///
     /// # Errors
     /// The reason of the failure; the connection is closed then, after an alert where the protocol has one.
-    pub async fn accept(&self, io: Io) -> Result<(Io, TlsInfo), HandshakeError> {
-        self.accept_with(io, None).await
-    }
-
-    /// As [`Self::accept`]; `alpn` replaces the protocols of the settings.
-    ///
-    /// # Errors
-    /// As [`Self::accept`].
-    pub async fn accept_with(
-        &self,
-        io: Io,
-        alpn: Option<&[Vec<u8>]>,
-    ) -> Result<(Io, TlsInfo), HandshakeError> {
+    pub async fn accept(&self, io: Io, alpn: Option<&[Vec<u8>]>) -> Result<(Io, TlsInfo), HandshakeError> {
         let io = match alpn.is_none() && self.settings.alpn.contains(&Alpn::Http1) {
             true => super::plain_http::refuse(io).await?,
             false => io,

@@ -72,7 +72,7 @@ pub(super) fn asking(authority: &Authority) -> ClientAuth {
 /// The client's end, then the server's.
 pub(super) async fn handshake(client: &ClientTls, server: &ServerTls, host: &str) -> Ends {
     let (near, far) = memory::pair(64 << 10);
-    tokio::join!(client.connect(near, host), server.accept(far))
+    tokio::join!(client.connect(near, host), server.accept(far, None))
 }
 
 /// As [`handshake`], with a client that is not ours.
@@ -80,7 +80,7 @@ async fn foreign(config: ClientConfig, server: &ServerTls) -> Result<(Io, TlsInf
     let (near, far) = memory::pair(64 << 10);
     let name = "a.test".try_into().unwrap();
     let connector = TlsConnector::from(Arc::new(config));
-    tokio::join!(connector.connect(name, near), server.accept(far)).1
+    tokio::join!(connector.connect(name, near), server.accept(far, None)).1
 }
 
 fn foreign_config(authority: &Authority, versions: &[&'static SupportedProtocolVersion]) -> ClientConfig {
@@ -120,7 +120,7 @@ async fn resumes(client: &ClientTls, first: &ServerTls, second: &ServerTls) -> b
 async fn both_ends_agree_and_bytes_pass() {
     let mut ca = Authority::new("ca");
     let issued = ca.issue("a", &["a.test"]);
-    let server = ServerTls::load(&serving(&[&issued])).unwrap();
+    let server = ServerTls::load(&serving(&[&issued]), &ClientRules::default(), None).unwrap();
     let client = ClientTls::load(&trusting(&ca)).unwrap();
     let (near, far) = handshake(&client, &server, "a.test").await;
     let ((mut near, at_client), (mut far, at_server)) = (near.unwrap(), far.unwrap());
@@ -145,7 +145,7 @@ async fn the_certificate_follows_the_name_then_the_wildcard_then_the_first() {
     let first = ca.issue("first", &["first.test"]);
     let wild = ca.issue("wild", &["*.a.test"]);
     let exact = ca.issue("exact", &["b.a.test"]);
-    let server = ServerTls::load(&serving(&[&first, &wild, &exact])).unwrap();
+    let server = ServerTls::load(&serving(&[&first, &wild, &exact]), &ClientRules::default(), None).unwrap();
     let client = ClientTls::load(&ClientSettings {
         insecure_skip_verify: true,
         ..trusting(&ca)
@@ -167,7 +167,7 @@ async fn the_certificate_follows_the_name_then_the_wildcard_then_the_first() {
             config
         };
         let connector = TlsConnector::from(Arc::new(config));
-        let (stream, accepted) = tokio::join!(connector.connect(name, near), server.accept(far));
+        let (stream, accepted) = tokio::join!(connector.connect(name, near), server.accept(far, None));
         accepted.unwrap();
         let stream = stream.unwrap();
         let shown = stream.get_ref().1.peer_certificates().unwrap()[0].clone();
@@ -223,7 +223,7 @@ impl rustls::client::danger::ServerCertVerifier for Anyone {
 async fn an_upstream_is_verified_for_authority_name_and_time() {
     let mut ca = Authority::new("ca");
     let issued = ca.issue("a", &["a.test", "127.0.0.1"]);
-    let server = ServerTls::load(&serving(&[&issued])).unwrap();
+    let server = ServerTls::load(&serving(&[&issued]), &ClientRules::default(), None).unwrap();
     let client = ClientTls::load(&trusting(&ca)).unwrap();
     handshake(&client, &server, "127.0.0.1").await.0.unwrap();
 
@@ -283,7 +283,7 @@ async fn clients_are_verified_for_authority_time_and_presence() {
         client_auth: Some(asking(&ca)),
         ..serving(&[&issued])
     };
-    let server = ServerTls::load(&settings).unwrap();
+    let server = ServerTls::load(&settings, &ClientRules::default(), None).unwrap();
     let (_near, far) = handshake(
         &ClientTls::load(&as_client(&ca, &caller)).unwrap(),
         &server,
@@ -318,7 +318,7 @@ async fn clients_are_verified_for_authority_time_and_presence() {
         required: false,
         ..asking(&ca)
     });
-    let optional = ServerTls::load(&settings).unwrap();
+    let optional = ServerTls::load(&settings, &ClientRules::default(), None).unwrap();
     assert!(
         handshake(&nobody, &optional, "a.test")
             .await
@@ -344,10 +344,14 @@ async fn a_client_needs_an_allowed_name() {
         allowed_names: Some(vec![NamePattern::new("spiffe://prod/ns/*/sa/api")]),
         ..asking(&ca)
     };
-    let server = ServerTls::load(&ServerSettings {
-        client_auth: Some(auth),
-        ..serving(&[&issued])
-    })
+    let server = ServerTls::load(
+        &ServerSettings {
+            client_auth: Some(auth),
+            ..serving(&[&issued])
+        },
+        &ClientRules::default(),
+        None,
+    )
     .unwrap();
     let api = ClientTls::load(&as_client(&ca, &api)).unwrap();
     handshake(&api, &server, "a.test").await.1.unwrap();
@@ -368,10 +372,14 @@ async fn a_revoked_client_cannot_return_on_its_old_ticket() {
         crl: vec![crl],
         ..asking(&ca)
     };
-    let server = ServerTls::load(&ServerSettings {
-        client_auth: Some(auth),
-        ..serving(&[&issued])
-    })
+    let server = ServerTls::load(
+        &ServerSettings {
+            client_auth: Some(auth),
+            ..serving(&[&issued])
+        },
+        &ClientRules::default(),
+        None,
+    )
     .unwrap();
     let client = ClientTls::load(&as_client(&ca, &caller)).unwrap();
     assert!(resumes(&client, &server, &server).await);
@@ -389,7 +397,7 @@ async fn sessions_survive_a_new_certificate() {
     let mut ca = Authority::new("ca");
     let issued = ca.issue("a", &["a.test"]);
     let settings = serving(&[&issued]);
-    let server = ServerTls::load(&settings).unwrap();
+    let server = ServerTls::load(&settings, &ClientRules::default(), None).unwrap();
     let client = ClientTls::load(&trusting(&ca)).unwrap();
     let (near, far) = handshake(&client, &server, "a.test").await;
     say_hello(&mut near.unwrap().0, &mut far.unwrap().0).await;
@@ -400,21 +408,26 @@ async fn sessions_survive_a_new_certificate() {
     assert_eq!(server.certificates()[0].names, ["a.test", "b.test"]);
     assert!(handshake(&client, &server, "a.test").await.1.unwrap().1.resumed);
 
-    let next = server.load_next(&settings).unwrap();
+    let next = ServerTls::load(&settings, server.client_rules(), Some(&server)).unwrap();
     assert!(resumes(&client, &server, &next).await);
-    let stranger = ServerTls::load(&settings).unwrap();
+    let stranger = ServerTls::load(&settings, &ClientRules::default(), None).unwrap();
     assert!(!resumes(&client, &server, &stranger).await);
 }
 
 #[tokio::test]
 async fn the_key_exchange_is_post_quantum_where_the_client_can() {
     let mut ca = Authority::new("ca");
-    let server = ServerTls::load(&serving(&[&ca.issue("a", &["a.test"])])).unwrap();
+    let server = ServerTls::load(
+        &serving(&[&ca.issue("a", &["a.test"])]),
+        &ClientRules::default(),
+        None,
+    )
+    .unwrap();
     let (near, far) = memory::pair(64 << 10);
     let connector = TlsConnector::from(Arc::new(foreign_config(&ca, &[&rustls::version::TLS13])));
     let (stream, accepted) = tokio::join!(
         connector.connect("a.test".try_into().unwrap(), near),
-        server.accept(far)
+        server.accept(far, None)
     );
     accepted.unwrap();
     let stream = stream.unwrap();
@@ -425,7 +438,12 @@ async fn the_key_exchange_is_post_quantum_where_the_client_can() {
 #[tokio::test]
 async fn tls_1_2_resumes_too() {
     let mut ca = Authority::new("ca");
-    let server = ServerTls::load(&serving(&[&ca.issue("a", &["a.test"])])).unwrap();
+    let server = ServerTls::load(
+        &serving(&[&ca.issue("a", &["a.test"])]),
+        &ClientRules::default(),
+        None,
+    )
+    .unwrap();
     let config = foreign_config(&ca, &[&rustls::version::TLS12]);
     let first = foreign(config.clone(), &server).await.unwrap().1;
     assert_eq!((first.version, first.resumed), ("TLSv1.2", false));
@@ -436,7 +454,7 @@ async fn tls_1_2_resumes_too() {
 async fn a_failed_reload_changes_nothing() {
     let mut ca = Authority::new("ca");
     let issued = ca.issue("a", &["a.test"]);
-    let server = ServerTls::load(&serving(&[&issued])).unwrap();
+    let server = ServerTls::load(&serving(&[&issued]), &ClientRules::default(), None).unwrap();
     let client = ClientTls::load(&trusting(&ca)).unwrap();
     fs::write(&issued.key, "nonsense").unwrap();
     assert_eq!(server.reload().1[0].kind, TlsProblemKind::NoPem);
@@ -455,7 +473,7 @@ async fn a_file_that_cannot_be_used_does_not_keep_others_from_being_renewed() {
         client_auth: Some(asking(&ca)),
         ..serving(&[&lost, &renewed])
     };
-    let server = ServerTls::load(&settings).unwrap();
+    let server = ServerTls::load(&settings, &ClientRules::default(), None).unwrap();
     let client = ClientTls::load(&as_client(&ca, &renewed)).unwrap();
     let watched = server.files();
     fs::remove_file(&lost.cert).unwrap();
@@ -491,12 +509,12 @@ async fn a_chain_may_stand_in_any_order_and_a_bundle_have_holes() {
     let hole = b"-----BEGIN CERTIFICATE-----\n*\n-----END CERTIFICATE-----\n";
     let strange = b"-----BEGIN CERTIFICATE-----\nMAA=\n-----END CERTIFICATE-----\n";
     fs::write(ca.ca(), [&hole[..], strange, &authority, &own[..99]].concat()).unwrap();
-    let server = ServerTls::load(&serving(&[&issued])).unwrap();
+    let server = ServerTls::load(&serving(&[&issued]), &ClientRules::default(), None).unwrap();
     let client = ClientTls::load(&trusting(&ca)).unwrap();
     handshake(&client, &server, "a.test").await.0.unwrap();
     // The server's own chain must be intact, and at least one authority must be left.
     fs::write(&issued.cert, [&own[..], hole].concat()).unwrap();
-    assert!(ServerTls::load(&serving(&[&issued])).is_err());
+    assert!(ServerTls::load(&serving(&[&issued]), &ClientRules::default(), None).is_err());
     fs::write(ca.ca(), [&hole[..], strange].concat()).unwrap();
     assert!(ClientTls::load(&trusting(&ca)).is_err());
 }
@@ -510,7 +528,7 @@ async fn an_expired_certificate_costs_its_own_hosts_at_most() {
     };
     let expired = ca.issue_as("expired", wanted);
     let good = ca.issue("good", &["a.test"]);
-    let server = ServerTls::load(&serving(&[&expired, &good])).unwrap();
+    let server = ServerTls::load(&serving(&[&expired, &good]), &ClientRules::default(), None).unwrap();
     let client = ClientTls::load(&trusting(&ca)).unwrap();
     handshake(&client, &server, "a.test").await.0.unwrap();
     assert_eq!(
@@ -518,7 +536,7 @@ async fn an_expired_certificate_costs_its_own_hosts_at_most() {
         HandshakeFailure::Expired
     );
 
-    let server = ServerTls::load(&serving(&[&good])).unwrap();
+    let server = ServerTls::load(&serving(&[&good]), &ClientRules::default(), None).unwrap();
     fs::copy(&expired.key, &good.key).unwrap();
     fs::copy(&expired.cert, &good.cert).unwrap();
     let problems = server.reload().1;
@@ -553,7 +571,7 @@ async fn files_are_read_however_they_were_saved() {
         for (path, text) in &texts {
             fs::write(path, save(text)).unwrap();
         }
-        let server = ServerTls::load(&serving(&[&issued])).expect(way);
+        let server = ServerTls::load(&serving(&[&issued]), &ClientRules::default(), None).expect(way);
         let client = ClientTls::load(&trusting(&ca)).expect(way);
         handshake(&client, &server, "a.test").await.0.expect(way);
     }
@@ -562,7 +580,12 @@ async fn files_are_read_however_they_were_saved() {
 #[tokio::test]
 async fn a_client_reload_takes_new_authorities_and_forgets_sessions() {
     let mut ca = Authority::new("ca");
-    let server = ServerTls::load(&serving(&[&ca.issue("a", &["a.test"])])).unwrap();
+    let server = ServerTls::load(
+        &serving(&[&ca.issue("a", &["a.test"])]),
+        &ClientRules::default(),
+        None,
+    )
+    .unwrap();
     let client = ClientTls::load(&trusting(&ca)).unwrap();
     assert!(resumes(&client, &server, &server).await);
     assert_eq!(client.reload(), (Changed::No, vec![]));
@@ -579,7 +602,7 @@ async fn versions_below_the_floor_are_refused() {
     let mut ca = Authority::new("ca");
     let mut settings = serving(&[&ca.issue("a", &["a.test"])]);
     settings.min_version = MinVersion::Tls13;
-    let server = ServerTls::load(&settings).unwrap();
+    let server = ServerTls::load(&settings, &ClientRules::default(), None).unwrap();
     let old = foreign_config(&ca, &[&rustls::version::TLS12]);
     assert_eq!(
         failure(foreign(old, &server).await),
@@ -592,7 +615,7 @@ async fn no_protocol_in_common_is_an_alert_and_no_protocol_at_all_is_fine() {
     let mut ca = Authority::new("ca");
     let mut settings = serving(&[&ca.issue("a", &["a.test"])]);
     settings.alpn = vec![Alpn::Http1];
-    let server = ServerTls::load(&settings).unwrap();
+    let server = ServerTls::load(&settings, &ClientRules::default(), None).unwrap();
     let h2_only = ClientTls::load(&ClientSettings {
         alpn: vec![Alpn::Http2],
         ..trusting(&ca)
@@ -623,19 +646,29 @@ async fn no_protocol_in_common_is_an_alert_and_no_protocol_at_all_is_fine() {
 #[tokio::test]
 async fn what_is_not_a_handshake_is_told_apart() {
     let mut ca = Authority::new("ca");
-    let server = ServerTls::load(&serving(&[&ca.issue("a", &["a.test"])])).unwrap();
+    let server = ServerTls::load(
+        &serving(&[&ca.issue("a", &["a.test"])]),
+        &ClientRules::default(),
+        None,
+    )
+    .unwrap();
     let (mut near, far) = memory::pair(1024);
     near.write_all(b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
-    assert_eq!(failure(server.accept(far).await), HandshakeFailure::NotTls);
+    assert_eq!(failure(server.accept(far, None).await), HandshakeFailure::NotTls);
     let (near, far) = memory::pair(1024);
     drop(near);
-    assert_eq!(failure(server.accept(far).await), HandshakeFailure::Closed);
+    assert_eq!(failure(server.accept(far, None).await), HandshakeFailure::Closed);
 }
 
 #[tokio::test]
 async fn an_idle_tls_connection_swallows_tickets_and_shows_everything_else() {
     let mut ca = Authority::new("ca");
-    let server = ServerTls::load(&serving(&[&ca.issue("a", &["a.test"])])).unwrap();
+    let server = ServerTls::load(
+        &serving(&[&ca.issue("a", &["a.test"])]),
+        &ClientRules::default(),
+        None,
+    )
+    .unwrap();
     let client = ClientTls::load(&trusting(&ca)).unwrap();
     let (near, far) = handshake(&client, &server, "a.test").await;
     let ((mut near, _), (mut far, _)) = (near.unwrap(), far.unwrap());
@@ -656,7 +689,7 @@ async fn an_idle_tls_connection_swallows_tickets_and_shows_everything_else() {
 }
 
 fn problems(settings: &ServerSettings) -> Vec<(PathBuf, TlsProblemKind)> {
-    let problems = ServerTls::load(settings).unwrap_err();
+    let problems = ServerTls::load(settings, &ClientRules::default(), None).unwrap_err();
     problems
         .into_iter()
         .map(|problem| (problem.file, problem.kind))
@@ -709,7 +742,7 @@ fn every_wrong_file_is_named_for_what_it_is() {
     let mut settings = serving(&[&good]);
     settings.certificates[0].cert = path("both");
     settings.certificates[0].key = path("both");
-    assert!(ServerTls::load(&settings).is_ok());
+    assert!(ServerTls::load(&settings, &ClientRules::default(), None).is_ok());
 }
 
 #[test]
@@ -734,7 +767,9 @@ fn names_are_checked_and_all_problems_are_told_at_once() {
     );
     settings.certificates.remove(1);
     settings.client_auth = None;
-    let loaded = ServerTls::load(&settings).unwrap().certificates();
+    let loaded = ServerTls::load(&settings, &ClientRules::default(), None)
+        .unwrap()
+        .certificates();
     assert!(loaded[1].uncovered.is_empty());
     assert_eq!(loaded[2].uncovered, ["x.y.a.test"]);
 }
@@ -766,10 +801,14 @@ fn the_files_to_watch_are_all_that_were_read() {
         crl: vec![crl.clone()],
         ..asking(&ca)
     };
-    let server = ServerTls::load(&ServerSettings {
-        client_auth: Some(auth),
-        ..serving(&[&issued])
-    })
+    let server = ServerTls::load(
+        &ServerSettings {
+            client_auth: Some(auth),
+            ..serving(&[&issued])
+        },
+        &ClientRules::default(),
+        None,
+    )
     .unwrap();
     let mut expected = vec![issued.cert, issued.key, ca.ca().to_owned(), crl];
     expected.sort();

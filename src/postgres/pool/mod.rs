@@ -10,8 +10,6 @@ use std::collections::VecDeque;
 use std::task::Waker;
 use std::time::Duration;
 
-/// The idle time of [`Pool::sweep`].
-const LINGER: Duration = Duration::from_secs(1);
 /// A waiting session may go before those that came this much earlier, if the free connection suits it better.
 const OVERTAKING: Duration = Duration::from_millis(5);
 /// The number of waiting sessions that are considered for that.
@@ -252,8 +250,9 @@ impl<C> Pool<C> {
         }
     }
 
-    /// The same by its present wish, because a new catalog changes the kinds during a wait.
-    pub fn fetch_for(&mut self, wish: Wish) -> Option<Grant<C>> {
+    /// The grant of a session that waits, once it has one. It takes the present wish, because a new catalog changes the kinds
+    /// during a wait.
+    pub fn fetch(&mut self, wish: Wish) -> Option<Grant<C>> {
         self.take_granted(wish.session).map(|(_, free)| grant(wish, free))
     }
 
@@ -279,21 +278,10 @@ impl<C> Pool<C> {
         }
     }
 
-    /// Ends a grant with its connection. Returns one that is too many.
+    /// Ends a grant with its connection, which by its `affinity` suits some sessions better than others. Returns a connection
+    /// that is too many.
     #[must_use]
-    pub(crate) fn give(
-        &mut self,
-        session: u64,
-        connection: C,
-        kind: Option<u64>,
-        now: Duration,
-    ) -> Option<C> {
-        self.give_with(session, connection, (kind, Affinity::default()), now)
-    }
-
-    /// The same for a connection that suits some sessions better than others.
-    #[must_use]
-    pub fn give_with(
+    pub fn give(
         &mut self,
         session: u64,
         connection: C,
@@ -372,17 +360,6 @@ impl<C> Pool<C> {
             self.cap = (cap + 1 < self.size).then_some((cap + 1, until));
             self.dispatch();
         }
-    }
-
-    /// Takes out the connections that are of no use, or have been free for a second. One for each of its `sessions` stays.
-    #[must_use]
-    pub(crate) fn sweep(
-        &mut self,
-        now: Duration,
-        sessions: usize,
-        is_usable: impl FnMut(&mut C) -> bool,
-    ) -> Vec<C> {
-        self.expire(now, (sessions, LINGER), is_usable)
     }
 
     /// Takes out the connections that are of no use, and those beyond `least` that have been free for the `idle` time. To be called a

@@ -1,6 +1,7 @@
 use super::*;
 
 const NOW: Duration = Duration::from_secs(100);
+const LINGER: Duration = Duration::from_secs(1);
 
 fn ask(pool: &mut Pool<u64>, session: u64, kind: u64, now: Duration) -> Option<Grant<u64>> {
     pool.ask(Wish::transaction(session, [kind; 2]), now, Waker::noop())
@@ -16,7 +17,7 @@ fn full(size: u64) -> Pool<u64> {
 }
 
 fn fetch(pool: &mut Pool<u64>, session: u64, kind: u64) -> Option<Grant<u64>> {
-    pool.fetch_for(Wish::transaction(session, [kind; 2]))
+    pool.fetch(Wish::transaction(session, [kind; 2]))
 }
 
 #[test]
@@ -25,9 +26,9 @@ fn sessions_whose_kind_changes_while_they_wait_need_one_new_connection() {
     for session in [1, 2] {
         assert_eq!(ask(&mut pool, session, 0, NOW), None);
     }
-    _ = pool.give(0, 0, Some(0), NOW);
+    _ = pool.give(0, 0, (Some(0), Affinity::default()), NOW);
     assert_eq!(fetch(&mut pool, 1, 9), Some(Grant::Room(Some(0))));
-    _ = pool.give(1, 1, Some(9), NOW);
+    _ = pool.give(1, 1, (Some(9), Affinity::default()), NOW);
     assert_eq!(fetch(&mut pool, 2, 9), Some(Grant::Shared(1)));
 }
 
@@ -35,7 +36,10 @@ fn sessions_whose_kind_changes_while_they_wait_need_one_new_connection() {
 fn a_session_gets_its_own_connection_back_and_others_take_the_one_unused_longest() {
     let mut pool = full(3);
     for session in 0..3 {
-        assert_eq!(pool.give(session, session, Some(0), NOW), None);
+        assert_eq!(
+            pool.give(session, session, (Some(0), Affinity::default()), NOW),
+            None
+        );
     }
     assert_eq!(ask(&mut pool, 1, 0, NOW), Some(Grant::Own(1)));
     assert_eq!(ask(&mut pool, 7, 0, NOW), Some(Grant::Shared(0)));
@@ -47,7 +51,12 @@ fn a_session_gets_its_own_connection_back_and_others_take_the_one_unused_longest
 fn idle_connections_close_down_to_the_minimum() {
     let (mut pool, idle) = (full(3), Duration::from_mins(10));
     for session in 0..3 {
-        _ = pool.give(session, session, Some(0), NOW + Duration::from_secs(session));
+        _ = pool.give(
+            session,
+            session,
+            (Some(0), Affinity::default()),
+            NOW + Duration::from_secs(session),
+        );
     }
     assert!(pool.expire(NOW + idle / 2, (0, idle), |_| true).is_empty());
     assert_eq!(pool.expire(NOW + idle, (0, idle), |_| true), [0]);
@@ -71,7 +80,7 @@ fn a_connection_stays_with_its_worker_unless_somebody_has_waited_longer() {
         assert_eq!(pool.ask(wish(session, worker), since, Waker::noop()), None);
     }
     for (giver, taker) in [(0, 2), (2, 1), (1, 3)] {
-        _ = pool.give_with(giver, 0, (Some(0), on(0)), NOW);
+        _ = pool.give(giver, 0, (Some(0), on(0)), NOW);
         assert_eq!(fetch(&mut pool, taker, 0), Some(Grant::Shared(0)));
     }
 }
@@ -84,7 +93,7 @@ fn a_session_avoids_a_connection_with_the_types_of_other_schemas() {
     };
     let mut pool = full(2);
     for session in 0..2 {
-        _ = pool.give_with(session, session, (Some(0), under(session)), NOW);
+        _ = pool.give(session, session, (Some(0), under(session)), NOW);
     }
     let wish = Wish::transaction(7, [0; 2]).preferring(under(1));
     assert_eq!(pool.ask(wish, NOW, Waker::noop()), Some(Grant::Shared(1)));
@@ -97,7 +106,7 @@ fn urgent_sessions_go_first_and_then_open_two_more_connections_at_most() {
         assert_eq!(ask(&mut pool, session, 0, NOW), None);
     }
     pool.hurry(2, false);
-    _ = pool.give(0, 0, Some(0), NOW);
+    _ = pool.give(0, 0, (Some(0), Affinity::default()), NOW);
     assert_eq!(fetch(&mut pool, 2, 0), Some(Grant::Shared(0)));
     let grants = [3, 4, 5].map(|session| {
         pool.hurry(session, true);
@@ -116,9 +125,9 @@ fn a_full_server_means_waiting_and_one_try_later() {
             None
         );
     }
-    _ = pool.sweep(NOW, 1, |_| true);
+    _ = pool.expire(NOW, (1, LINGER), |_| true);
     assert_eq!(pool.waiting(), 2);
-    _ = pool.sweep(NOW + LINGER, 1, |_| true);
+    _ = pool.expire(NOW + LINGER, (1, LINGER), |_| true);
     assert_eq!(
         (fetch(&mut pool, 1, 0), fetch(&mut pool, 2, 0)),
         (Some(Grant::Room(None)), None)
@@ -146,7 +155,7 @@ fn any_events_keep_the_size_the_kinds_and_the_order() {
         let grant = match (std::mem::replace(state, State::Idle), choice) {
             (State::Idle, 0) => {
                 pool.disown(session);
-                _ = pool.sweep(now, 1, |_| true);
+                _ = pool.expire(now, (1, LINGER), |_| true);
                 None
             }
             (State::Idle, _) => {
@@ -159,14 +168,14 @@ fn any_events_keep_the_size_the_kinds_and_the_order() {
             }
             (waiting @ State::Waiting(_), _) => {
                 *state = waiting;
-                pool.fetch_for(Wish::transaction(session, [kind; 2]))
+                pool.fetch(Wish::transaction(session, [kind; 2]))
             }
             (State::Working, _) => {
                 let kind = (choice > 3).then_some(kind);
                 match choice {
                     0 => pool.release(session),
                     1 => pool.refused(session, now),
-                    _ => _ = pool.give(session, (session, kind), kind, now),
+                    _ => _ = pool.give(session, (session, kind), (kind, Affinity::default()), now),
                 }
                 pool.grow(now);
                 None

@@ -4,6 +4,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use super::greeting::FORMATS;
 use crate::sql::{Name, affects_plans};
+use data_encoding::HEXLOWER;
 
 /// Names with the hexadecimal digits of their values, each name once, in the order in which they have to be set.
 #[derive(Default, PartialEq, Eq)]
@@ -16,13 +17,9 @@ impl Assignments {
     }
 
     pub(super) fn add(&mut self, name: &[u8], value: &[u8]) {
-        let halves = value.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-        self.add_digits(
-            name,
-            &halves
-                .map(|half| b"0123456789abcdef"[usize::from(half)])
-                .collect::<Name>(),
-        );
+        let mut digits = Name::from_elem(0, HEXLOWER.encode_len(value.len()));
+        HEXLOWER.encode_mut(value, &mut digits);
+        self.add_digits(name, &digits);
     }
 
     pub(super) const fn is_empty(&self) -> bool {

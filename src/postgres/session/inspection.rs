@@ -13,6 +13,7 @@ use crate::Catalog;
 use crate::effects::{CURSORS, Effects, LISTENS, LOCKS, PREPARES, SETS_ANY, TEMPORARY};
 use crate::frame::{self, Message};
 use crate::sql::Name;
+use data_encoding::HEXLOWER_PERMISSIVE;
 
 /// Own statements have a name, because a Query would destroy the client's unnamed one.
 const OWN: &[u8] = b"bellwether/own\0";
@@ -172,12 +173,8 @@ impl Question {
                 .iter()
                 .find(|(name, _)| **name == *fact)
                 .map_or(&[][..], |(_, digits)| digits);
-            let byte = |pair: &[u8]| u8::from_str_radix(str::from_utf8(pair).ok()?, 16).ok();
-            digits
-                .chunks(2)
-                .filter_map(byte)
-                .map(char::from)
-                .collect::<String>()
+            let bytes = HEXLOWER_PERMISSIVE.decode(digits).unwrap_or_default();
+            bytes.into_iter().map(char::from).collect::<String>()
         });
         values.retain(|(name, _)| !FACTS.contains(&&**name) || own.contains(name));
         let place = |name: &Name| ROLES.iter().position(|role| **role == **name);

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use bellwether_cache::{
     Audience, Content, ContentWriter, Entry, Exchange, Failure, Progress, Settings, Store, Terms, Ticket,
-    Wishes, judge, merge_not_modified, remove_conditions,
+    Wishes, judge, merge_not_modified,
 };
 use bellwether_consistency::group::cached::Provenance;
 use bellwether_core::{Moment, Reason};
 use bellwether_headers::{HeaderFlags, Headers};
+use bellwether_message::conditions::remove_conditions;
 use bellwether_snapshot::{ClusterId, Route, Target};
 use bellwether_telemetry::NotStored;
 use bellwether_wire::{Early, ResponseParts};

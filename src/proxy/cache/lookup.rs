@@ -133,12 +133,12 @@ impl<'a> Lookup<'a> {
                 ..self.request.template_values(cx)
             };
             let mut added = Headers::new();
-            (route.request_edits(edge.share)).apply_with(&mut added, &values, cx.request_values());
+            (route.request_edits(edge.share)).apply(&mut added, &values, cx.request_values());
             added
                 .lines()
                 .for_each(|line| add(line.name, line.value.as_bytes()));
             if let Some(host) =
-                (route.rewrite.as_ref()).and_then(|rewrite| rewrite.host_with(&values, cx.request_values()))
+                (route.rewrite.as_ref()).and_then(|rewrite| rewrite.host(&values, cx.request_values()))
             {
                 add(b":host", host.as_bytes());
             }

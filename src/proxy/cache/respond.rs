@@ -4,8 +4,9 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use bellwether_cache::{CacheStatus, Content, ContentReader, Entry, RequestKind, Selection, select};
+use bellwether_cache::{CacheStatus, Content, ContentReader, Entry, RequestKind};
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
+use bellwether_message::conditions::{NewerCopy, Selection, select};
 use bellwether_message::request_id::REQUEST_ID;
 use bellwether_wire::{Reply, ResponseParts};
 use bytes::Bytes;
@@ -96,7 +97,8 @@ impl Lookup<'_> {
         let is_head = cx.method == Method::HEAD;
         let selection = match (self.wishes.kind, head.status) {
             (RequestKind::Conditional, StatusCode::OK) => {
-                select(request, &head.headers, content.length().filter(|_| !is_head))
+                let length = content.length().filter(|_| !is_head);
+                select(request, &head.headers, length, NewerCopy::IsCurrent)
             }
             _ => Selection::Whole,
         };

@@ -50,7 +50,7 @@ pub(crate) fn replace(
     if !has_page || !(edge.wants_html || is_for_all) {
         return has_page;
     }
-    let mut response = direct.response_with(&Headers::new(), &cx.template_values(), cx.request_values());
+    let mut response = direct.response(&Headers::new(), &cx.template_values(), cx.request_values());
     direct.stand_in_for(status, None, &mut response);
     let original = original.to_map();
     let kept = original

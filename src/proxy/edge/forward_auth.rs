@@ -111,7 +111,7 @@ fn question(
             _ => cx.field(request, field, sent),
         });
         edits.remove_other_spellings(&mut headers);
-        edits.apply_with(&mut headers, &values, &more);
+        edits.apply(&mut headers, &values, &more);
         for name in edits.replaced() {
             if headers.get_all(name).all(|value| value.as_bytes().is_empty()) {
                 headers.remove(name);

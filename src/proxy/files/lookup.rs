@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use bellwether_headers::Headers;
+use bellwether_message::conditions::{NewerCopy, Selection, fails_precondition, select};
 use bellwether_message::list;
 use bellwether_snapshot::file_aliases::COPIES;
 use bellwether_snapshot::files::{Charset, FileRules};
@@ -13,7 +14,6 @@ use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use percent_encoding::percent_decode_str;
 
-use super::conditions::{self, Selection};
 use super::file::{Access, FileId, OpenFile};
 use super::folder::Folder;
 
@@ -142,10 +142,15 @@ impl Lookup<'_> {
         coding: Option<&'static str>,
         by: FoundBy,
     ) -> io::Result<Found> {
-        let tag = file.tag(self.access)?;
         let length = file.length;
-        let mut head = Response::builder();
-        let (status, part) = match conditions::select(self.headers, &tag, file.date(), length) {
+        let mut head = Response::builder().header(header::ETAG, file.tag(self.access)?);
+        if let Some(date) = file.date() {
+            head = head.header(header::LAST_MODIFIED, httpdate::fmt_http_date(date));
+        }
+        // `Content-Encoding` is added later, because a compressed copy has fixed bytes and can be served in ranges.
+        let validators = head.headers_ref().ok_or(io::ErrorKind::InvalidData)?;
+        let (status, part) = match select(self.headers, validators, Some(length), NewerCopy::IsStale) {
+            _ if fails_precondition(self.headers, validators) => (StatusCode::PRECONDITION_FAILED, None),
             Selection::Whole => (StatusCode::OK, Some(0..length)),
             Selection::Part(part) => {
                 head = head.header(
@@ -159,7 +164,6 @@ impl Lookup<'_> {
                 (StatusCode::RANGE_NOT_SATISFIABLE, None)
             }
             Selection::NotModified => (StatusCode::NOT_MODIFIED, None),
-            Selection::PreconditionFailed => (StatusCode::PRECONDITION_FAILED, None),
         };
         if let Some(part) = &part {
             head = head
@@ -176,9 +180,6 @@ impl Lookup<'_> {
                 const { HeaderValue::from_static("accept-encoding") },
             );
         }
-        if let Some(date) = file.date() {
-            head = head.header(header::LAST_MODIFIED, httpdate::fmt_http_date(date));
-        }
         let (content, unread) = match part.filter(|_| self.method != Method::HEAD) {
             Some(part) if file.is_streamed(&part, self.can_splice) => {
                 // Only before the head can a disk that hangs or fails still give an error status.
@@ -188,11 +189,7 @@ impl Lookup<'_> {
             Some(part) => (file.read(part, self.access)?, None),
             None => (Bytes::new(), None),
         };
-        let response = head
-            .status(status)
-            .header(header::ETAG, tag)
-            .body(content)
-            .map_err(io::Error::other)?;
+        let response = head.status(status).body(content).map_err(io::Error::other)?;
         Ok(Found {
             by,
             origin: None,

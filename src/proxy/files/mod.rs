@@ -4,7 +4,6 @@
 
 mod aliases;
 pub(crate) mod body;
-mod conditions;
 mod file;
 mod folder;
 mod lookup;
@@ -79,7 +78,7 @@ pub(crate) async fn serve(
     } = found;
     let body = unread.map(|(file, part)| Box::new(FileBody::new(Disk::of(&rules.root), file, part)));
     if !response.status().is_client_error() {
-        rules.headers.apply_with(
+        rules.headers.apply(
             response.headers_mut(),
             &request.template_values(cx),
             cx.request_values(),

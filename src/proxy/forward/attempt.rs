@@ -540,7 +540,7 @@ fn heard(
 ) {
     let now = cx.worker.tools.wheel.recent();
     if let Some(route) = cx.route() {
-        guard.answered(head.status, &head.headers, &route.failure_when, now);
+        guard.answered(head.status, &head.headers, route, now);
         guard.remember_page(cx, now);
     }
     if cluster.settings.heeds_answers
@@ -614,9 +614,7 @@ fn has_short_deadline(cx: &RequestCx, limit: TimeLimit, guard: &AttemptGuard) ->
     };
     let written = cx
         .route()
-        .map_or(bellwether_core::written::WrittenKeys::NONE, |route| {
-            route.written()
-        });
+        .map_or(bellwether_core::written::WrittenKeys::NONE, |route| route.written);
     is_clients && !guard.had_time(written, cx.worker.tools.wheel.recent())
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use bellwether_consistency::group::Operation;
 use bellwether_core::AttemptOutcome;
 use bellwether_core::limit::RequestClass;
 use bellwether_core::pick::AttemptNeeds;
@@ -171,7 +172,7 @@ pub(crate) fn mirror(cx: &RequestCx, mirror: &Mirror, request: &UpstreamRequest<
             request_class: RequestClass::Brief,
             guard: None,
         };
-        let entered = cluster.enter(&ask, now, &mut worker.rng.borrow_mut());
+        let entered = cluster.enter(Operation::Read, &ask, now, &mut worker.rng.borrow_mut());
         let Ok((_seat, picked)) = entered else {
             return cluster.metrics.mirror_lost();
         };

@@ -109,7 +109,7 @@ fn direct(
     answer: &DirectResponse,
     reason: Reason,
 ) -> Response<Bytes> {
-    let mut response = answer.response_with(headers, &request.template_values(cx), cx.request_values());
+    let mut response = answer.response(headers, &request.template_values(cx), cx.request_values());
     let format = match grpc::is_grpc(headers) {
         true => ErrorFormat::Grpc,
         false => ErrorFormat::Text,

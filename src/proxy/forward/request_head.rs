@@ -106,7 +106,7 @@ impl<'a> RequestHead<'a> {
         if !edits.is_empty() {
             headers.append_all(&std::mem::take(&mut added));
             cx.refusal.format = Some(reply::format(headers));
-            edits.apply_with(headers, &request.template_values(cx), cx.request_values());
+            edits.apply(headers, &request.template_values(cx), cx.request_values());
         }
         Ok(Self {
             request,
@@ -159,7 +159,7 @@ impl<'a> RequestHead<'a> {
             let mut values = self.request.template_values(cx);
             // A host needs the name under which the endpoint was configured.
             values.endpoint = std::str::from_utf8(endpoint.authority.as_bytes()).unwrap_or("");
-            rewrite.host_with(&values, cx.request_values())
+            rewrite.host(&values, cx.request_values())
         });
         if let Some(host) = rewritten {
             let host = HeaderValue::try_from(host).or(Err(Reason::ClientProtocol))?;

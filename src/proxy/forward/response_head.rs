@@ -149,7 +149,7 @@ impl<'a> ResponseWriter<'a> {
         self.route.response_headers.remove_other_spellings(headers);
         self.route
             .response_headers
-            .apply_with(headers, &values, cx.request_values());
+            .apply(headers, &values, cx.request_values());
         if self.debug {
             write_debug_fields(cx, self.cluster, &values, headers);
         }

@@ -60,7 +60,7 @@ pub(crate) fn apply(
         prefix,
         client_host: entered.host(),
         client_path: entered.path(),
-        service_host: rewrite.host_with(&values, cx.request_values()).as_deref(),
+        service_host: rewrite.host(&values, cx.request_values()).as_deref(),
         service_target: sent.target,
         request: sent.headers,
         is_get: cx.method.is_safe(),
@@ -157,7 +157,7 @@ impl Site<'_> {
         };
         let more = redirect.values_in_head(self.next.method, &asked, self.next.headers);
         let target = redirect
-            .location_with(&asked, self.values, &more)
+            .location(&asked, self.values, &more)
             .and_then(|location| location.parse::<Uri>().ok());
         let own = self.next.host.parse::<Authority>().ok();
         let is_exact = matches!(condition, PathMatch::Exact(_));

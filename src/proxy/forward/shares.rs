@@ -1,6 +1,7 @@
 //! A route whose `weighted_clusters` have edits of headers, or a status in place of a cluster.
 
 use bellwether_core::Reason;
+use bellwether_message::request_field::RequestValues;
 
 use crate::cache;
 use crate::forward::attempts;
@@ -24,9 +25,11 @@ pub(crate) async fn forward(
         None => shares.split.by_draw(cx.worker.rng.borrow_mut().next_u64()),
     };
     match shares.entries.get(choice).ok_or(Reason::NoUpstream)? {
-        Share::Status(direct) => Ok(ClientResponse::Local(
-            direct.response(headers, &request.template_values(cx)),
-        )),
+        Share::Status(direct) => Ok(ClientResponse::Local(direct.response(
+            headers,
+            &request.template_values(cx),
+            RequestValues::none(),
+        ))),
         Share::Cluster {
             id,
             request_headers,
@@ -47,7 +50,7 @@ pub(crate) async fn forward(
             let mut response = response?;
             if let Some(head) = response.head_of_service() {
                 response_headers.remove_other_spellings(&mut head.headers);
-                response_headers.apply_with(
+                response_headers.apply(
                     &mut head.headers,
                     &request.template_values(cx),
                     cx.request_values(),

@@ -198,11 +198,6 @@ impl LeaderLeases {
 }
 
 impl LeaseGuard {
-    /// True if the lease has ended at `now`; otherwise the task is woken when the lease is revoked.
-    pub(crate) fn poll_ended(&self, now: Moment, cx: &Context<'_>) -> bool {
-        self.ended.poll_draining(cx) || now >= self.term.until.get()
-    }
-
     /// State at `now`. The task is woken when the lease is revoked, and by any news while it is not valid.
     pub(crate) fn poll_state(&self, now: Moment, cx: &Context<'_>) -> LeaseState {
         let term = &self.term;
@@ -251,7 +246,8 @@ mod tests {
     }
 
     fn has_ended(held: &LeaseGuard, now: u64) -> bool {
-        held.poll_ended(at(now), &Context::from_waker(Waker::noop()))
+        let state = held.poll_state(at(now), &Context::from_waker(Waker::noop()));
+        matches!(state, LeaseState::Revoked | LeaseState::InDoubt)
     }
 
     #[test]
@@ -261,7 +257,10 @@ mod tests {
         let of_another_cluster = leases.join(&"other".into(), claim(1, 10));
         let count = Arc::new(Count(0.into()));
         let waker = Waker::from(Arc::clone(&count));
-        assert!(!held.poll_ended(at(1), &Context::from_waker(&waker)));
+        assert!(matches!(
+            held.poll_state(at(1), &Context::from_waker(&waker)),
+            LeaseState::Valid
+        ));
         leases.set_leader(&cluster, Some(claim(2, 10)));
         assert_eq!(count.0.load(std::sync::atomic::Ordering::SeqCst), 1);
         assert!(has_ended(&held, 1));

@@ -147,7 +147,7 @@ async fn begin(
     let Accepted { mut io, mut peer } = *accepted;
     let mut role = None;
     let mut direct = None;
-    let mut sessions = listener.postgres().and_then(|_| listener.tcp.clone());
+    let mut sessions = listener.postgres.as_ref().and_then(|_| listener.tcp.clone());
     if let Some(settings) = &listener.capture {
         let classified = Box::pin(capture::classify(&worker, &listener, settings, io, &mut peer));
         let Some(entered) = classified.await? else {
@@ -423,7 +423,7 @@ pub(super) async fn secure(
     worker: &Worker,
     peer: &mut PeerInfo,
 ) -> Result<(Io, Option<Alpn>), ConnectionRefusal> {
-    secured(within(timer, tls.accept_with(io, alpn)).await, worker, peer)
+    secured(within(timer, tls.accept(io, alpn)).await, worker, peer)
 }
 
 /// Records the result of a handshake, which is none after a timeout.

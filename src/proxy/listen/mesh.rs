@@ -164,6 +164,8 @@ impl Captured<'_> {
 
     /// Reads into `seen` until the kind of the connection is clear; none if it ends without a byte.
     async fn read_opening(&self, io: &mut Io, seen: &mut BytesMut, timer: &Timer) -> Option<Opening> {
+        let wheel = &self.worker.tools.wheel;
+        let deadline = || wheel.now().plus(self.listener.handshake_timeout);
         loop {
             if let Some(opening) = Opening::of(seen) {
                 return Some(opening);
@@ -172,28 +174,12 @@ impl Captured<'_> {
             seen.reserve(2048);
             let reading = poll_fn(|cx| tokio_util::io::poll_read_buf(Pin::new(&mut *io), cx, seen));
             match within(timer, reading).await {
-                Some(Ok(1..)) if is_first => {
-                    timer.set(
-                        self.worker
-                            .tools
-                            .wheel
-                            .now()
-                            .plus(self.listener.handshake_timeout),
-                    );
-                }
+                Some(Ok(1..)) if is_first => timer.set(deadline()),
                 Some(Ok(1..)) => {}
                 Some(Ok(0)) if !is_first => return Some(Opening::Plain),
                 Some(Ok(0) | Err(_)) => return None,
                 // A worker that was held up has not yet learned of what has arrived meanwhile.
-                None if is_first && io.has_unread() => {
-                    timer.set(
-                        self.worker
-                            .tools
-                            .wheel
-                            .now()
-                            .plus(self.listener.handshake_timeout),
-                    );
-                }
+                None if is_first && io.has_unread() => timer.set(deadline()),
                 None => return Some(Opening::Plain),
             }
         }

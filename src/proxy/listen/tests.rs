@@ -216,7 +216,8 @@ impl World {
 
     /// Sends a request over HTTP/2, and returns status and content, or nothing of it if the answer broke off.
     async fn ask(&self, content_type: &'static str, body: AnyBody) -> (u16, Option<Bytes>) {
-        let connection = http2::client::handshake(self.connect().io, http2::client::Windows::USUAL)
+        let connection = http2::client::Http2Client::new(&self.tools, None)
+            .handshake(self.connect().io)
             .await
             .expect("a connection");
         let mut request = Request::new(());
@@ -224,7 +225,7 @@ impl World {
         *request.uri_mut() = "http://x/".parse().expect("a target");
         let content_type = HeaderValue::from_static(content_type);
         request.headers_mut().insert(header::CONTENT_TYPE, content_type);
-        let mut exchange = Http2Exchange::start(&connection, request, body, false).expect("a stream");
+        let mut exchange = Http2Exchange::start(connection.clone(), request, body, false).expect("a stream");
         let head = loop {
             match poll_fn(|cx| exchange.poll_answer(cx)).await.expect("an answer") {
                 ReceivedHead::Final(head) => break head.with_body(()),

@@ -69,11 +69,11 @@ impl PreparedRequest {
         let values = request.template_values(cx);
         route
             .request_headers
-            .apply_with(&mut headers, &values, cx.request_values());
+            .apply(&mut headers, &values, cx.request_values());
         match route
             .rewrite
             .as_ref()
-            .and_then(|rewrite| rewrite.host_with(&values, cx.request_values()))
+            .and_then(|rewrite| rewrite.host(&values, cx.request_values()))
         {
             Some(host) if host.is_empty() => headers.remove(header::HOST),
             Some(host) => headers.insert(header::HOST, host.try_into().or(Err(Reason::ClientProtocol))?),

@@ -48,7 +48,7 @@ impl RequestCx {
     }
 
     pub(super) fn has_written(&self, key: Key) -> bool {
-        self.route().is_some_and(|route| route.written().has(key))
+        self.route().is_some_and(|route| route.written.has(key))
     }
 
     /// True if the client gets the service's own response, and that does not say "unavailable".
@@ -205,10 +205,8 @@ impl RequestCx {
             self.traits()
                 .with_error_response(self.has_error_response() && !self.has_written(Key::Outage))
         };
-        let mut rng = self.worker.rng.borrow_mut();
         let breaker = &active_breaker.breaker;
-        let change = breaker.record(&active_breaker.settings, permit, outcome, &who, now, &mut rng);
-        drop(rng);
+        let change = breaker.record(&active_breaker.settings, permit, outcome, &who, now);
         if let Some(change) = &change {
             self.report_change(active_breaker, change);
         }

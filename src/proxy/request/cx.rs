@@ -12,7 +12,7 @@ use std::time::Duration;
 use bellwether_consistency::group::fence;
 use bellwether_core::blame::Ending;
 use bellwether_core::breaker::Permit;
-use bellwether_core::pages::Page;
+use bellwether_core::operation::OperationId;
 use bellwether_core::retry::Exposure;
 use bellwether_core::shed::Priority;
 use bellwether_core::turn::{RequestClock, TimeLimit, Turn, TurnLimits};
@@ -512,9 +512,9 @@ impl RequestCx {
         self.exposure == Exposure::Maybe
     }
 
-    /// Page that the request asks for.
-    pub(crate) fn page(&self) -> Page {
-        Page::of(self.method.as_str(), self.uri.path(), self.uri.query())
+    /// The operation that the request asks for.
+    pub(crate) fn page(&self) -> OperationId {
+        OperationId::of(self.method.as_str(), self.uri.path(), self.uri.query())
     }
 
     /// Records how much an endpoint can have seen.

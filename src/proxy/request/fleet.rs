@@ -27,7 +27,7 @@ pub(crate) async fn ask_limits(
     headers: &Headers,
 ) -> Result<(), Reason> {
     let (worker, now) = (Rc::clone(&cx.worker), cx.started);
-    let mut draw = shared.draw_at(step, &request.limit_source(cx, headers), worker.id, now);
+    let mut draw = shared.draw(step, &request.limit_source(cx, headers), worker.id, now);
     let question = shared.question(&draw);
     let answer = match question.is_empty() {
         true => None,

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use bellwether_cluster::{Cluster, ClusterSeat, ClusterState};
 use bellwether_core::bulkhead::{Bulkhead, Ticket, WaitEnd, is_far_below};
 use bellwether_core::limit::{PlaceOwner, RequestClass};
+use bellwether_core::operation::OperationId;
 use bellwether_core::overload::Source;
-use bellwether_core::pages::Page;
 use bellwether_core::queue::fair::Flow;
 use bellwether_core::shed::Priority;
 use bellwether_snapshot::{Route, RouteSeat, RouteState};
@@ -67,7 +67,7 @@ impl Held {
         let mut ticket = None;
         if !is_far_below(others, limit) {
             // The operator has declared these requests to be of one kind.
-            let (page, now) = (Page::default(), worker.tools.wheel.recent());
+            let (page, now) = (OperationId::default(), worker.tools.wheel.recent());
             let free = priority.share(limit).saturating_sub(others);
             if route.state.bulkhead().is_filled_by_doubtful(page, free, now) {
                 return Err(RouteIsFull);

@@ -216,22 +216,20 @@ impl RequestCx {
             is_admitted: false,
         };
         let retry = wheel.timer();
-        let admitted = overload
-            .queue
-            .wait_fairly(source.flow(), queue_options, wheel, || {
-                match cluster.admit_under_overload(source, since, wheel.now()) {
-                    Admission::Wait => {
-                        retry.set(wheel.now().plus(RETRY_INTERVAL));
-                        None
-                    }
-                    Admission::HeldBack => {
-                        overload.queue.shares().hold_back(source.flow());
-                        None
-                    }
-                    Admission::Granted(slot) => Some(Some(slot)),
-                    _ => Some(None),
+        let admitted = overload.queue.wait(source.flow(), queue_options, wheel, || {
+            match cluster.admit_under_overload(source, since, wheel.now()) {
+                Admission::Wait => {
+                    retry.set(wheel.now().plus(RETRY_INTERVAL));
+                    None
                 }
-            });
+                Admission::HeldBack => {
+                    overload.queue.shares().hold_back(source.flow());
+                    None
+                }
+                Admission::Granted(slot) => Some(Some(slot)),
+                _ => Some(None),
+            }
+        });
         // Nobody is woken when a slot expires. So the request that was last refused wakes the next in line a little later.
         let limit = poll_fn(|task| {
             if retry.poll_expired(task).is_ready() {

@@ -232,12 +232,10 @@ async fn act(
         }
         Action::Transaction(settings) => transaction::serve(request, cx, settings, headers).await?,
         Action::AcmeChallenge(open) => Box::pin(challenge::respond(open, request.entered)).await,
-        Action::Direct(direct) => {
-            direct.response_with(headers, &request.template_values(cx), cx.request_values())
-        }
+        Action::Direct(direct) => direct.response(headers, &request.template_values(cx), cx.request_values()),
         Action::Redirect(redirect) => {
             let scheme = request.view.hop.client_scheme(headers, cx.client_ip);
-            let location = redirect.location_with(
+            let location = redirect.location(
                 &request.entered.asked(scheme, route),
                 &request.template_values(cx),
                 cx.request_values(),
@@ -322,7 +320,7 @@ fn local(mut cx: Box<RequestCx>, response: Response<Bytes>) -> Reply<Body> {
     if let Some(route) = cx.route() {
         route
             .response_headers
-            .apply_with(&mut head.headers, &cx.template_values(), cx.request_values());
+            .apply(&mut head.headers, &cx.template_values(), cx.request_values());
         cx.write_rate_limit(&mut head.headers);
     }
     cx.record_headers(&head.headers);

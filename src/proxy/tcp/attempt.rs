@@ -121,7 +121,7 @@ impl Attempt {
             .attempted(self.index, self.probe.take(), attempted, event_cx, &mut rng);
         if let Some((guard, permit)) = self.permit.take() {
             self.cluster
-                .judged(self.index, guard, permit, attempted, event_cx, &mut rng);
+                .judged(self.index, guard, permit, attempted, event_cx);
         }
         self.verdict = Some(outcome);
     }

@@ -358,7 +358,7 @@ impl ConnectionCx {
             let again = match last {
                 None if seat.is_none() => None,
                 _ if retries.needs_pause() => Some(Err(Reason::NoEndpoint)),
-                _ => match cluster.pick_for(
+                _ => match cluster.pick(
                     Operation::Write,
                     &ask,
                     wheel.recent(),

@@ -49,9 +49,10 @@ pub(super) fn extract(
     if users().next().is_none() {
         return Ok(());
     }
-    let body = body.strip_prefix(b"\xEF\xBB\xBF").unwrap_or(body);
+    let body =
+        bellwether_core::text::decode(body).map_err(|error| format!("the body is not JSON: {error}"))?;
     let root: &RawValue =
-        serde_json::from_slice(body).map_err(|error| format!("the body is not JSON: {error}"))?;
+        serde_json::from_str(&body).map_err(|error| format!("the body is not JSON: {error}"))?;
     let mut result = Ok(());
     for pointer in users().flat_map(|request| request.pointers(source)) {
         match find(root, pointer) {

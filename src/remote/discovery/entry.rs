@@ -83,7 +83,7 @@ pub(crate) struct EndpointList {
     pub(crate) left_out: Option<Arc<str>>,
 }
 
-/// Reads a list of endpoints in YAML or JSON, in any common text encoding.
+/// Reads a list of endpoints in YAML or JSON.
 ///
 /// # Errors
 /// The reason why there is no list, or no valid entry in it.
@@ -92,6 +92,9 @@ pub(crate) fn read(bytes: &[u8]) -> Result<EndpointList, String> {
         let at = error.valid_up_to();
         format!("not UTF-8 text: byte {at}; save it as UTF-8")
     })?;
+    if text.contains('\0') {
+        return Err(format!("the list {}", saved::HAS_NUL));
+    }
     // Text copied from web pages and documents has no-break spaces.
     let entries = entries(&text.replace('\u{a0}', " ")).map_err(|why| one_line(&why))?;
     if entries.len() > MAX_MEMBERS {

@@ -73,7 +73,8 @@ struct KnownList {
     list: EndpointList,
 }
 
-pub(super) async fn run_with(settings: HttpSourceSettings, resolver: &Resolver, task: Task) {
+/// Runs until the receiver of the events is closed.
+pub(super) async fn run(settings: HttpSourceSettings, resolver: &Resolver, task: Task) {
     match settings.consul() {
         Some(service) => {
             Box::pin(consul::run(

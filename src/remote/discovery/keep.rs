@@ -104,6 +104,7 @@ pub(crate) struct MemberKeeper {
 
 impl MemberKeeper {
     /// Members in use.
+    #[cfg(test)]
     pub(crate) fn members(&self) -> &[DiscoveredEndpoint] {
         &self.members
     }

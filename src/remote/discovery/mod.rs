@@ -65,7 +65,7 @@ pub async fn run(
                 let changes = watch(settings.path.clone());
                 Box::pin(file::run(settings, changes, task)).await;
             }
-            DiscoverySource::Http(settings) => Box::pin(http::run_with(settings, &resolver, task)).await,
+            DiscoverySource::Http(settings) => Box::pin(http::run(settings, &resolver, task)).await,
             // The clusters of a namespace share one task, `kubernetes::run`.
             DiscoverySource::Kubernetes { .. } => {}
         }

@@ -15,7 +15,7 @@ use crate::blueprint::Blueprint;
 use crate::mesh;
 use crate::traces;
 use bellwether_cluster::group::database::DATABASE_LABEL;
-use bellwether_cluster::heartbeat::{self, SignsOfLife};
+use bellwether_cluster::heartbeat;
 use bellwether_cluster::{AdaptiveLimit, Cluster, ClusterSettings, OverloadOptions, Protocol};
 use bellwether_config::tls::ClusterTls;
 use bellwether_config::units::WordOr;
@@ -67,11 +67,7 @@ pub(crate) fn one(
     let leadership = leader::leadership(&label, cluster, probe.as_ref(), cx);
     let blueprint = Blueprint {
         name: Arc::clone(&label),
-        transport: transport(
-            &settings,
-            settings.keepalive,
-            tls.as_deref().map(ClientTls::settings),
-        ),
+        transport: transport(&settings, tls.as_deref().map(ClientTls::settings)),
         policy: cluster.load_balancing.policy.value,
         guards: cx
             .clusters
@@ -119,15 +115,14 @@ pub(crate) fn one(
 pub(crate) fn overload(cluster: &written::Cluster, is_on_by_default: bool) -> Option<OverloadOptions> {
     let explicit = cluster.overload_protection.as_ref();
     let (queue, timeout) = (&cluster.limits.max_queue, &cluster.limits.queue_timeout);
-    let mut options = OverloadOptions::new(
-        if queue.is_written() {
-            queue.value
-        } else {
-            bellwether_core::overload::DEFAULT_QUEUE
+    let options = OverloadOptions {
+        max_queue: match queue.is_written() {
+            true => queue.value,
+            false => bellwether_core::overload::DEFAULT_QUEUE,
         },
-        timeout.is_written().then_some(timeout.value),
-    );
-    options.holds_writes = explicit.is_some();
+        queue_timeout: timeout.is_written().then_some(timeout.value),
+        holds_writes: explicit.is_some(),
+    };
     explicit
         .map_or(is_on_by_default, |explicit| explicit.value)
         .then_some(options)
@@ -281,7 +276,7 @@ fn heartbeat(cluster: &written::Cluster) -> Option<heartbeat::HeartbeatSettings>
             .as_ref()
             .filter(|_| !cluster.logs_in_at_endpoints())
             .map(|_| heartbeat::HeartbeatSettings {
-                signs: SignsOfLife::Any,
+                signs: phi::SignsOfLife::Any,
                 probes_by_request: false,
                 phi: phi::PhiSettings::default(),
                 max_percent,
@@ -291,12 +286,7 @@ fn heartbeat(cluster: &written::Cluster) -> Option<heartbeat::HeartbeatSettings>
     let has_cap = outlier.is_some_and(|outlier| outlier.max_ejection_percent.is_written());
     let threshold = f64::from(written.phi_threshold.value);
     Some(heartbeat::HeartbeatSettings {
-        signs: match written.source.value {
-            written::HeartbeatSource::Any => SignsOfLife::Any,
-            written::HeartbeatSource::Probe => SignsOfLife::Probe,
-            written::HeartbeatSource::Push => SignsOfLife::Push,
-            written::HeartbeatSource::Traffic => SignsOfLife::Traffic,
-        },
+        signs: written.source.value,
         probes_by_request: false,
         phi: phi::PhiSettings {
             interval: written.interval.value,
@@ -388,15 +378,11 @@ const fn alpn(protocol: Protocol) -> &'static [Alpn] {
 }
 
 /// Hash of the settings on which connections depend. When it changes, existing connections are not reused.
-fn transport(
-    settings: &ClusterSettings,
-    keepalive: Option<Keepalive>,
-    tls: Option<&bellwether_net::tls::ClientSettings>,
-) -> u64 {
+fn transport(settings: &ClusterSettings, tls: Option<&bellwether_net::tls::ClientSettings>) -> u64 {
     let mesh = (settings.mesh.as_ref()).map(|mesh| (mesh.requires_sidecar, mesh.tls.client().settings()));
     let text = format!(
-        "{:?} {:?} {tls:?} {mesh:?} {keepalive:?}",
-        settings.protocol, settings.proxy_protocol
+        "{:?} {:?} {tls:?} {mesh:?} {:?}",
+        settings.protocol, settings.proxy_protocol, settings.keepalive
     );
     xxhash_rust::xxh3::xxh3_64(text.as_bytes())
 }

@@ -25,18 +25,19 @@ pub(crate) fn settings(
     let inherited = is_alike.then_some(&cluster.tls);
     let written_tls = leader.tls.as_ref().or(inherited);
 
-    let mut settings = DatabaseSettings::new(engine);
-    settings.has_patroni = preset == Preset::Patroni;
-    settings.user = leader.user.as_ref().map(text);
-    settings.password = leader.password.as_ref().map(|password| password.reveal().into());
-    settings.dbname = leader.dbname.as_ref().map(text);
-    settings.port = leader
-        .database_port
-        .as_ref()
-        .and_then(|port| u16::try_from(port.value).ok());
-    settings.tls = written_tls
-        .and_then(|tls| tls::client(&format!("cluster {name} (database)"), tls, &[], cx))
-        .map(Tls);
+    let mut settings = DatabaseSettings {
+        engine,
+        has_patroni: preset == Preset::Patroni,
+        user: leader.user.as_ref().map(text),
+        password: leader.password.as_ref().map(|password| password.reveal().into()),
+        dbname: leader.dbname.as_ref().map(text),
+        port: (leader.database_port.as_ref()).and_then(|port| u16::try_from(port.value).ok()),
+        tls: written_tls
+            .and_then(|tls| tls::client(&format!("cluster {name} (database)"), tls, &[], cx))
+            .map(Tls),
+        sentinels: None,
+        sentinel_cluster: None,
+    };
     if let Some(sentinel) = &leader.sentinel {
         let (user, password) = match &sentinel.password {
             Some(password) => (sentinel.user.as_ref().map(text), Some(password.reveal().into())),

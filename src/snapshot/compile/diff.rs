@@ -117,11 +117,6 @@ impl ChangedNames {
         names
     }
 
-    /// True if nothing has changed.
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.added.is_empty() && self.removed.is_empty() && self.changed.is_empty()
-    }
-
     fn write(&self, noun: &str, first: &mut bool, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (verb, names) in [
             ("added", &self.added),
@@ -150,13 +145,6 @@ pub struct SnapshotDiff {
     pub(crate) clusters: ChangedNames,
     /// True if existing routes are matched in another order.
     pub(crate) reordered: bool,
-}
-
-impl SnapshotDiff {
-    /// True if listeners, routes and clusters are the same as before.
-    pub(crate) const fn is_empty(&self) -> bool {
-        self.listeners.is_empty() && self.routes.is_empty() && self.clusters.is_empty() && !self.reordered
-    }
 }
 
 /// Changes from `old` to `new`.
@@ -207,7 +195,6 @@ mod tests {
     fn comments_and_places_are_no_change() {
         let after = format!("# a comment\n\n{BEFORE}");
         let difference = between(&outline(BEFORE), &outline(&after));
-        assert!(difference.is_empty(), "{difference}");
         assert_eq!(difference.to_string(), "no listener, route or cluster changed");
         assert_eq!((difference.routes.kept, difference.clusters.kept), (2, 1));
     }

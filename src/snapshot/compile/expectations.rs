@@ -20,6 +20,7 @@ use bellwether_message::forwarded::Scheme;
 use bellwether_message::operation::{AvailableContent, Classification, Head, Operation, PEEK};
 use bellwether_message::path::{self, Spellings};
 use bellwether_message::redirect::RedirectedRequest;
+use bellwether_message::request_field::RequestValues;
 use bellwether_message::template::TemplateValues;
 use bellwether_route::RequestView;
 
@@ -364,7 +365,12 @@ fn compare(
             // It depends on the folder.
             Some(_) if found.is_some_and(|route| route.files().is_some()) => None,
             Some(Action::Redirect(redirect)) => Some(redirect.status().as_u16()),
-            Some(Action::Direct(answer)) => Some(answer.response(&asks.headers, &values).status().as_u16()),
+            Some(Action::Direct(answer)) => Some(
+                answer
+                    .response(&asks.headers, &values, RequestValues::none())
+                    .status()
+                    .as_u16(),
+            ),
             Some(Action::Forward(_) | Action::Transaction(_) | Action::AcmeChallenge(_)) => None,
         };
         let got = got.map(|status| status.to_string());
@@ -374,7 +380,7 @@ fn compare(
         let got = match found.map(|route| &route.action) {
             Some(Action::Redirect(redirect)) => {
                 let more = redirect.values_in_head(&asks.method, &asked, &asks.headers);
-                redirect.location_with(&asked, &values, &more)
+                redirect.location(&asked, &values, &more)
             }
             _ => None,
         };

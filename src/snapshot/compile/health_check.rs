@@ -10,6 +10,7 @@ use crate::route::policy;
 use bellwether_cluster::probe::{self, CheckKind, HttpCheck, Step};
 use bellwether_config::{Sp, Span, cluster as written, units};
 use bellwether_net::tls::{Alpn, ClientTls};
+use data_encoding::HEXLOWER_PERMISSIVE;
 
 pub(crate) fn settings(
     written: &written::HealthCheck,
@@ -154,11 +155,9 @@ fn text(written: &str, at: Span, cx: &mut CompileContext<'_>) -> Vec<u8> {
 }
 
 fn hex(written: &str, at: Span, cx: &mut CompileContext<'_>) -> Vec<u8> {
-    let digits = written.chars().filter(|digit| !digit.is_whitespace());
-    let digits: Option<Vec<u8>> = digits.map(|digit| digit.to_digit(16)?.try_into().ok()).collect();
-    let digits = digits.unwrap_or_default();
-    let (pairs, rest) = digits.as_chunks::<2>();
-    if pairs.is_empty() || !rest.is_empty() {
+    let digits: String = written.split_whitespace().collect();
+    let bytes = HEXLOWER_PERMISSIVE.decode(digits.as_bytes()).unwrap_or_default();
+    if bytes.is_empty() {
         cx.error(
             "E0203",
             "these are not bytes in hexadecimal",
@@ -166,5 +165,5 @@ fn hex(written: &str, at: Span, cx: &mut CompileContext<'_>) -> Vec<u8> {
             "each byte takes two digits, as in \"0d 0a\"",
         );
     }
-    pairs.iter().map(|[high, low]| high * 16 + low).collect()
+    bytes
 }

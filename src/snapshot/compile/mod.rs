@@ -1,8 +1,9 @@
 //! Compilation of a configuration into a snapshot, the only link between the written and the running settings.
 //!
-//! There is one module per section. Each turns strings and options into checked settings, adds problems to the collector
-//! that was created when the file was read, and continues, so that an operator sees all mistakes at once. Names become
-//! indices. Learned state comes from the [`StateStore`].
+//! Settings that this crate defines are compiled in the module of their subject, and those of other crates in the modules
+//! here. Each turns what is written into checked settings, adds problems to the collector that was created when the file
+//! was read, and continues, so that an operator sees all mistakes at once. Names become indices. Learned state comes
+//! from the [`StateStore`].
 //!
 //! Only files of certificates and response bodies are opened here: binding, resolving and health checks begin when the
 //! snapshot is published, from the [`Plan`]. `bellwether check` is [`dry_run`].

@@ -187,7 +187,9 @@ fn assert_nothing_to_replace(model: &Model, partial: &Compiled, registry: &State
     }
     let changes = diff::between(&partial.plan.outline, &complete.plan.outline);
     // The hash of a route has the paths of its files, which are in another folder here.
-    assert!(changes.clusters.is_empty() && changes.routes.added.is_empty() && !changes.reordered);
+    let clusters = &changes.clusters;
+    assert!(clusters.added.is_empty() && clusters.removed.is_empty() && clusters.changed.is_empty());
+    assert!(changes.routes.added.is_empty() && !changes.reordered);
 }
 
 #[test]
@@ -223,7 +225,8 @@ fn a_partial_reload_gives_what_a_complete_one_does() {
                 described(&complete),
                 "seed {seed}, step {step}"
             );
-            assert!(diff::between(&partial.0.plan.outline, &complete.0.plan.outline).is_empty());
+            let difference = diff::between(&partial.0.plan.outline, &complete.0.plan.outline);
+            assert_eq!(difference.to_string(), "no listener, route or cluster changed");
             assert_nothing_to_replace(&model, &partial.0, &registry, folders[1].path());
             partial_ones += usize::from(changes.is_some_and(|document| document.partial().is_some()));
             running = partial.0;

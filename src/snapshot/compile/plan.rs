@@ -60,35 +60,20 @@ pub struct Plan {
     pub(crate) pattern_bytes: usize,
     /// Reads only what has changed; none if the next reload must read everything.
     pub baseline: Option<config::partial::Baseline>,
-    pub(crate) has_self_health: bool,
+    /// Value of `runtime.self_health`.
+    pub has_self_health: bool,
     pub(crate) empty_paths: Vec<super::empty_paths::EmptyPath>,
     pub(crate) flow_control: config::process::FlowControl,
-    pub(crate) recording: Arc<ConfigRecording>,
-    pub(crate) access_files: BTreeMap<AccessKey, PlannedAccessFile>,
+    /// The files from which the configuration was read, as they were then.
+    pub recording: Arc<ConfigRecording>,
+    /// The access files that are to be followed.
+    pub access_files: BTreeMap<AccessKey, PlannedAccessFile>,
 }
 
 impl Plan {
-    /// The files from which the configuration was read, as they were then.
-    #[must_use]
-    pub fn recording(&self) -> &ConfigRecording {
-        &self.recording
-    }
-
-    /// The access files that are to be followed.
-    #[must_use]
-    pub const fn access_files(&self) -> &BTreeMap<AccessKey, PlannedAccessFile> {
-        &self.access_files
-    }
-
     /// Applies `runtime.flow_control`.
     pub fn limit_windows(&self, budget: &WindowBudget) {
         budget.set(self.flow_control.max_window.0, self.flow_control.budget.0);
-    }
-
-    /// Value of `runtime.self_health`.
-    #[must_use]
-    pub const fn has_self_health(&self) -> bool {
-        self.has_self_health
     }
 }
 

@@ -12,9 +12,9 @@ use bellwether_config::tls::{ClusterTls, ListenerTls, TlsVersion};
 use bellwether_config::units::FilePath;
 use bellwether_config::{Sp, advice};
 use bellwether_net::tls::{
-    AcmeSettings, Alpn, CertificateFacts, CertificateSource, ClientAuth, ClientSettings, ClientTls, Identity,
-    Material, MinVersion, NamePattern, ServerSettings, ServerTls, TlsProblem, TlsProblemKind as Kind,
-    names_in_file,
+    AcmeSettings, Alpn, CertificateFacts, CertificateSource, ClientAuth, ClientRules, ClientSettings,
+    ClientTls, Identity, Material, MinVersion, NamePattern, ServerSettings, ServerTls, TlsProblem,
+    TlsProblemKind as Kind, names_in_file,
 };
 
 /// Time before the expiry of a certificate from which on there is a warning, in seconds.
@@ -64,7 +64,7 @@ pub(crate) fn server(
         alpn: alpn.to_vec(),
     };
     let owner: Arc<str> = owner.into();
-    match cx.registry.server_tls_with(&owner, &settings, &clients) {
+    match cx.registry.server_tls(&owner, &settings, &clients) {
         Ok(made) => {
             for (facts, certificate) in made.certificates().iter().zip(tls.files()) {
                 warn_of_end(facts, certificate.cert.span, cx);
@@ -223,7 +223,13 @@ pub(crate) fn mutual(
     };
     let [connects, listens] = ["client", "server"].map(|end| Arc::from(format!("{owner} {end}")));
     let made = cx.registry.client_tls(&connects, &client);
-    let made = made.and_then(|client| Ok((client, cx.registry.server_tls(&listens, &server)?)));
+    let made = made.and_then(|client| {
+        Ok((
+            client,
+            cx.registry
+                .server_tls(&listens, &server, &ClientRules::default())?,
+        ))
+    });
     let (client, server) = made
         .map_err(|problems| report(&problems, &[cert, key, ca], written.key, cx))
         .ok()?;
@@ -419,8 +425,11 @@ fn describe(problem: &TlsProblem, at: Span) -> Diagnostic {
         Kind::NoSystemRoots => Diagnostic::error("E0602", "the system has no trusted CA certificates")
             .at(at, "")
             .help("name a file with `ca:`, or install the package ca-certificates"),
-        kind @ (Kind::NoPem
-        | Kind::Missing(_)
+        kind @ Kind::NoPem => Diagnostic::error("E0602", format!("the {what} cannot be used"))
+            .at(at, kind.to_string())
+            .note(format!("the file is {file}"))
+            .help("a PEM file has a line that starts with `-----BEGIN`; if this one has, save it as UTF-8"),
+        kind @ (Kind::Missing(_)
         | Kind::Malformed(_)
         | Kind::UnsupportedKey(_)
         | Kind::Refused(_)) => Diagnostic::error("E0602", format!("the {what} cannot be used"))

@@ -2,22 +2,21 @@
 //!
 //! The API server searches all pods for each question, so an answer is kept, and the longer the longer it has been the same.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::PATIENCE;
+use bellwether_net::lru::Lru;
 use bellwether_net::tls::Sidecar;
 use bellwether_remote::discovery::kubernetes::{KnownPod, Pod, PodSidecar};
 use bellwether_remote::kubernetes::KubernetesApi;
 
-/// Number of addresses at which all are forgotten.
+/// Number of addresses that are remembered.
 const MAX_ADDRESSES: usize = 4096;
 /// Shortest time for which an answer is used.
 const KEPT_AT_LEAST: Duration = Duration::from_secs(2);
@@ -69,7 +68,7 @@ pub(super) async fn search(api: KubernetesApi, address: IpAddr) -> Found {
 /// Answers of the API server, by address.
 #[derive(Debug, Default)]
 pub struct PodAddresses {
-    known: Mutex<HashMap<IpAddr, watch::Sender<AddressState>>>,
+    known: Lru<IpAddr, watch::Sender<AddressState>, MAX_ADDRESSES>,
     pub(super) targets: super::targets::KnownTargets,
     /// Runtime on which questions are asked.
     pub runtime: OnceLock<Handle>,
@@ -120,7 +119,7 @@ impl PodAddresses {
 
     /// Notes that a connection to this address has failed. It may soon belong to another pod, so its answer counts as new.
     pub(super) fn doubt(&self, address: IpAddr) {
-        let Some(entry) = self.known.lock().get(&address).cloned() else {
+        let Some(entry) = self.known.get(&address) else {
             return;
         };
         entry.send_modify(|state| {
@@ -133,11 +132,8 @@ impl PodAddresses {
     }
 
     fn entry(&self, address: IpAddr) -> watch::Sender<AddressState> {
-        let mut known = self.known.lock();
-        if known.len() >= MAX_ADDRESSES && !known.contains_key(&address) {
-            known.clear();
-        }
-        known.entry(address).or_default().clone()
+        self.known
+            .get_or_insert_with(address, |_| watch::Sender::default())
     }
 
     fn ask_if_due(

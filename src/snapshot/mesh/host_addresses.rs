@@ -3,16 +3,16 @@
 //! Large providers answer each query with other addresses, so the recent ones are all kept. A name is looked up again when a call
 //! does not match them, and the last answer stays in use while DNS fails.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_net::lru::Lru;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
-/// Number of names at which all are forgotten. A wildcard lets the application choose any number of them.
+/// Number of names that are remembered. A wildcard lets the application choose any number of them.
 const MAX_NAMES: usize = 1024;
 const MAX_ADDRESSES: usize = 64;
 /// For how long an address counts as the name's after the last answer that had it.
@@ -26,7 +26,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 static LOOKUPS: Semaphore = Semaphore::const_new(8);
 
 #[derive(Debug, Default)]
-pub(super) struct HostAddresses(Mutex<HashMap<Box<str>, Arc<Host>>>);
+pub(super) struct HostAddresses(Lru<Box<str>, Arc<Host>, MAX_NAMES>);
 
 #[derive(Debug, Default)]
 struct Host {
@@ -39,21 +39,13 @@ struct Host {
 impl HostAddresses {
     /// The addresses of a name, the newest first. They are current unless `wanted` is among them.
     pub(super) async fn of(&self, name: &str, wanted: IpAddr) -> Vec<IpAddr> {
-        let host = self.host(name);
+        let host = self.0.get_or_insert_with(name.into(), |_| Arc::default());
         let is_known = |&(address, at): &(IpAddr, Instant)| address == wanted && at.elapsed() < KEPT;
         if !host.addresses.lock().iter().any(is_known) {
             drop(timeout(PATIENCE, host.look_up(name)).await);
         }
         let addresses = host.addresses.lock();
         addresses.iter().map(|(address, _)| *address).collect()
-    }
-
-    fn host(&self, name: &str) -> Arc<Host> {
-        let mut hosts = self.0.lock();
-        if hosts.len() >= MAX_NAMES && !hosts.contains_key(name) {
-            hosts.clear();
-        }
-        Arc::clone(hosts.entry(name.into()).or_default())
     }
 }
 

@@ -3,19 +3,18 @@
 //! An address keeps its last target. Applications go on calling a pod that is gone until their DNS answer expires, and a
 //! connection that fails never shows a host name. Those are the very calls that have to count for the right target.
 
-use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_net::lru::Lru;
 use bellwether_telemetry::calls::{CallKey, CallTarget};
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Mesh;
 use super::addresses::PodAnswer;
 
-/// Number of addresses at which all are forgotten.
+/// Number of addresses that are remembered.
 const MAX_ADDRESSES: usize = 4096;
 /// Time after which the Service of a pod is looked for again, because that search reads many entries of the directory.
 const SEARCH_AGAIN: Duration = Duration::from_secs(30);
@@ -55,30 +54,19 @@ impl DirectCall {
     }
 }
 
-#[derive(Debug, Default)]
-pub(super) struct KnownTargets(Mutex<HashMap<SocketAddr, Known>>);
+pub(super) type KnownTargets = Lru<SocketAddr, Known, MAX_ADDRESSES>;
 
 #[derive(Debug, Clone)]
-struct Known {
+pub(super) struct Known {
     target: CallTarget,
     /// The pod for which it was found, and when.
     pod: Option<(Arc<str>, Instant)>,
 }
 
-impl KnownTargets {
-    fn set(&self, address: SocketAddr, known: Known) {
-        let mut all = self.0.lock();
-        if all.len() >= MAX_ADDRESSES && !all.contains_key(&address) {
-            all.clear();
-        }
-        all.insert(address, known);
-    }
-}
-
 impl Mesh {
     pub(super) fn direct_call(&self, address: SocketAddr, answer: Option<&PodAnswer>) -> DirectCall {
         let targets = &self.state.addresses.targets;
-        let known = targets.0.lock().get(&address).cloned();
+        let known = targets.get(&address);
         let pod = answer.and_then(|answer| Some((answer.name.as_ref()?, answer.service.as_deref())));
         let target = match (pod, known) {
             (None, Some(known)) => known.target,
@@ -93,7 +81,7 @@ impl Mesh {
             (Some((name, headless)), _) => {
                 let target = self.target_of_pod(name, headless, address);
                 let pod = Some((Arc::clone(name), Instant::now()));
-                targets.set(
+                targets.insert(
                     address,
                     Known {
                         target: target.clone(),
@@ -128,7 +116,7 @@ impl Mesh {
                 target: key.target.clone(),
                 pod: None,
             };
-            self.state.addresses.targets.set(call.address, known);
+            self.state.addresses.targets.insert(call.address, known);
         }
     }
 }

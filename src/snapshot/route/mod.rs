@@ -82,6 +82,8 @@ pub struct Route {
     pub hedge: Option<Box<HedgePlan>>,
     /// Rules that classify responses as failures.
     pub failure_when: FailureWhen,
+    /// The explicit keys of `retry`, `circuit_breaker` and `failure_when` that displace an automatic rule.
+    pub written: WrittenKeys,
     /// Circuit breakers for the route's requests.
     pub breakers: Breakers,
     /// Replacement for responses in case of a failure.
@@ -105,18 +107,12 @@ pub struct Route {
 }
 
 impl Route {
-    /// Keys of its retries and its breaker that are written.
-    #[must_use]
-    #[inline]
-    pub const fn written(&self) -> WrittenKeys {
-        self.failure_when.written()
-    }
-
     /// A route that only forwards, without limits of any kind. The proxy's own routes begin with it.
     pub(crate) fn forwarding(
         name: &str,
         target: Target,
         failure_when: FailureWhen,
+        written: WrittenKeys,
         metrics: Arc<RouteMetrics>,
     ) -> Self {
         Self {
@@ -140,6 +136,7 @@ impl Route {
             retry: None,
             hedge: None,
             failure_when,
+            written,
             breakers: Breakers::Off,
             fallback: None,
             fault: None,
@@ -183,6 +180,7 @@ impl Route {
             retry: _,
             hedge: _,
             failure_when: _,
+            written: _,
             breakers: _,
             priority: _,
             rate_limits: _,
@@ -247,8 +245,8 @@ impl Route {
 
 compare!(Route {
     equal: name, path, rewrite, mirror, request_headers, response_headers, timeout, timeout_grpc, idle_timeout,
-        idle_timeout_stream, max_duration, operation, consistency, ack, retry, hedge, failure_when, fallback, fault,
-        priority, max_in_flight, is_logged;
+        idle_timeout_stream, max_duration, operation, consistency, ack, retry, hedge, failure_when, written, fallback,
+        fault, priority, max_in_flight, is_logged;
     unchanged: action, edge, session, breakers, rate_limits, shared_limits, state, metrics;
 });
 
@@ -441,6 +439,7 @@ fn one(
         is_logged: policy.access_log.value,
         hedge: policy::hedge(policy).map(Box::new),
         failure_when,
+        written: crate::compile::written::of_route(policy),
         breakers,
         state,
         metrics: cx.registry.recorder().route(&name),

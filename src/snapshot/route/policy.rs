@@ -223,13 +223,8 @@ pub(crate) fn consistency(written: &written::Consistency) -> group::ReadPolicy {
         level: level(written.policy.value, written.max_staleness.as_deref().copied()),
         choice: written.mode.value,
         on_stale: written.on_stale.value,
-        read_from: match written.read_from.value {
-            written::ReadFrom::ReplicaPreferred if !written.read_from.is_written() => ReadFrom::Unset,
-            written::ReadFrom::ReplicaPreferred => ReadFrom::ReplicaPreferred,
-            written::ReadFrom::Replica => ReadFrom::Replica,
-            written::ReadFrom::LeaderPreferred => ReadFrom::LeaderPreferred,
-            written::ReadFrom::Any => ReadFrom::Any,
-        },
+        read_from: written.read_from.value,
+        is_read_from_default: !written.read_from.is_written(),
         wait: written.wait_for_replica.value.unwrap_or_default(),
         // See `Leadership::leaves_freshness_to_members`.
         strong: match written.policy.value {
@@ -295,10 +290,10 @@ pub(crate) fn failure_when(policy: &written::Policy) -> FailureWhen {
     let when = &policy.failure_when;
     FailureWhen::new(
         when.status.iter().map(|range| (range.from, range.to)),
+        when.status.is_written(),
         when.grpc_status.iter().map(|status| status.0),
         when.slower_than.value,
     )
-    .with_written(crate::compile::written::of_route(policy))
 }
 
 /// Words of `fallback.when`, without its statuses.

@@ -16,7 +16,7 @@ pub use bellwether_remote::discovery::kubernetes::Pod;
 pub use self::annotations::INJECTED;
 pub use self::file::{Additions, Defaults, SidecarFiles};
 pub use self::identity::{IDENTITY_WANTED, Identity};
-pub use self::inject::checks::{check_namespace, check_pod, check_workload};
+pub use self::inject::checks::{check_pod, check_workload};
 pub use self::inject::leaving::{check_namespace_leaving, check_workload_leaving};
 pub use self::inject::{Injector, PodFacts};
 pub use self::leaders::{LeaderPolicy, ORDERS};

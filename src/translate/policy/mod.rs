@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 
 use self::access::{Access, Callers, RuleList};
 pub use self::crd::policy_crd;
+pub use self::permitted::permitted_paths;
 pub(crate) use self::references::user_file;
 pub use self::review::PolicyReview;
 use crate::api;
@@ -442,9 +443,9 @@ fn is_essential(policy: &Object, purpose: Purpose, scope: &Scope<'_, '_>) -> boo
     if purpose == Purpose::Calls || (purpose == Purpose::Cluster && is_for_namespace) {
         return false;
     }
-    let has = |keys: &Option<Keys>, blocks, essential: &[&str]| {
+    let has = |keys: &Option<Keys>, section, essential: &[&str]| {
         keys.as_ref()
-            .is_some_and(|keys| !keys.keys().all(|key| is_harmless(key, blocks, essential)))
+            .is_some_and(|keys| !keys.keys().all(|key| is_harmless(key, section, essential)))
     };
     let has_mesh = scope.lookup.memory.has_mesh;
     (spec.route.is_none() && spec.cluster.is_none())
@@ -452,8 +453,8 @@ fn is_essential(policy: &Object, purpose: Purpose, scope: &Scope<'_, '_>) -> boo
         || (has(&spec.cluster, permitted::CLUSTER, &["leader"]) && purpose != Purpose::Callers)
 }
 
-fn is_harmless(key: &str, blocks: permitted::Blocks, essential: &[&str]) -> bool {
-    !essential.contains(&key) && permitted::outer_keys(blocks).any(|known| known == key)
+fn is_harmless(key: &str, section: &str, essential: &[&str]) -> bool {
+    !essential.contains(&key) && permitted::outer_keys(section).any(|known| known == key)
 }
 
 /// The keys of one policy as the proxy has them, checked alone.

@@ -1,183 +1,55 @@
 //! The keys that a policy may have.
 //!
-//! This is a list of what is permitted, so a new key of the proxy stays out until somebody has thought about it. Left out is
-//! whatever names a file, an address or a cluster, reaches the state of the fleet, or lets one tenant fill the memory.
+//! They are the rows that the tables of the configuration mark with `for tenants`, and a few that only policies have.
+//!
+//! Invariant: every other key is refused, so a new key of the proxy stays out until somebody has thought about it.
+//! `tests/cases/permitted.txt` lists the result, so that a new permission shows up in review.
 
+use std::collections::BTreeMap;
+use std::sync::LazyLock;
+
+use bellwether_config::cluster::Cluster;
+use bellwether_config::policy::Policy;
+use bellwether_config::postgres::ListenerPostgres;
+use bellwether_config::route::RouteMatch;
 use bellwether_config::suggest::nearest;
+use bellwether_config::table::{FieldType, Table};
 use serde_json::Value;
 
 use crate::yaml::{Keys, literal};
 
-/// The path of each block, and its keys. `*` is any key with a text for its value.
-pub(super) type Blocks = &'static [(&'static str, &'static str)];
+pub(super) const ROUTE: &str = "route";
+pub(super) const CLUSTER: &str = "cluster";
+pub(super) const POSTGRES: &str = "postgres";
 
-pub(super) const ROUTE: Blocks = &[
-    (
-        "route",
-        "timeout idle_timeout max_duration retry circuit_breaker allow cors compression request_headers response_headers \
-         grpc_web max_body_size rate_limit hedge fallback fault operation consistency ack priority max_in_flight \
-         failure_when on_leader_change buffer cache rules",
-    ),
-    ("route.rules", "match allow"),
-    (
-        "route.rules.match",
-        "method path path_prefix path_regex headers query grpc",
-    ),
-    ("route.rules.match.headers", "*"),
-    ("route.rules.match.headers.*", VALUE_MATCH),
-    ("route.rules.match.query", "*"),
-    ("route.rules.match.query.*", VALUE_MATCH),
-    ("route.rules.match.grpc", "service method"),
-    ("route.rules.allow", "peers"),
-    ("route.buffer", "requests responses"),
-    (
-        "route.cache",
-        "ttl stale_if_error stale_while_revalidate max_response_size",
-    ),
-    (
-        "route.retry",
-        "num_retries retry_on methods idempotency_key_header per_try_timeout backoff retry_after_max",
-    ),
-    ("route.retry.backoff", "base min max"),
-    (
-        "route.circuit_breaker",
-        "mode scope outage failure_rate slow_call_rate slow_call_duration consecutive_failures window min_requests \
-         open_duration max_open_duration half_open_requests half_open_max_in_flight ramp",
-    ),
-    ("route.allow", "client_ip peers users_secret forward_auth jwt"),
-    ("route.allow.forward_auth", "service port path copy host sign_in"),
-    (
-        "route.allow.jwt",
-        "jwks jwks_config_map issuer audience audience_optional require headers types",
-    ),
-    ("route.allow.jwt.require", "*"),
-    ("route.allow.jwt.require.*", "any_of all_of"),
-    ("route.allow.jwt.headers", "*"),
-    (
-        "route.cors",
-        "origins methods headers expose credentials insecure_any_origin max_age",
-    ),
-    ("route.compression", "types min_size"),
-    ("route.request_headers", "set add remove"),
-    ("route.request_headers.set", "*"),
-    ("route.request_headers.add", "*"),
-    ("route.response_headers", "set add remove"),
-    ("route.response_headers.set", "*"),
-    ("route.response_headers.add", "*"),
-    ("route.rate_limit", "rate burst key mode status"),
-    ("route.hedge", "delay max_extra budget methods"),
-    ("route.fallback", "when service port direct_response"),
-    (
-        "route.fallback.direct_response",
-        "status body headers grpc_status",
-    ),
-    ("route.fallback.direct_response.headers", "*"),
-    ("route.fault", "delay abort require_header"),
-    ("route.fault.delay", "duration percent"),
-    ("route.fault.abort", "status percent"),
-    (
-        "route.operation",
-        "kind grpc graphql jsonrpc json sql_http client_may_weaken",
-    ),
-    ("route.operation.grpc", "read_methods idempotent_methods"),
-    ("route.operation.graphql", "persisted_reads"),
-    ("route.operation.jsonrpc", "read_methods"),
-    ("route.operation.json", "path equals"),
-    (
-        "route.consistency",
-        "policy mode read_from max_staleness session token pin_to_leader wait_for_replica on_stale on_lost",
-    ),
-    (
-        "route.consistency.token",
-        "response_header response_json request_header store",
-    ),
-    ("route.ack", "copies within on_timeout"),
-    ("route.failure_when", "status grpc_status slower_than"),
+/// Stands for every name in a map.
+const ANY: &str = "*";
+
+/// Keys that the table of a block does not have, by the path of the block. Most of them refer to an object in the policy's
+/// namespace, where the proxy's own key would name a file or a cluster.
+const POLICY_KEYS: [(&str, &[&str]); 12] = [
+    // `on_leader_change` is for connections, whose keys go to a `tcp` block.
+    ("route", &["on_leader_change", "rules"]),
+    ("route.rules", &["match", "allow"]),
+    ("route.rules.allow", &["peers"]),
+    ("route.allow", &["users_secret"]),
+    ("route.allow.forward_auth", &["service", "port"]),
+    ("route.allow.jwt", &["jwks_config_map"]),
+    ("route.fallback", &["service", "port"]),
+    ("cluster.leader", &["password_secret"]),
+    ("cluster.leader.password_secret", &["name", "key"]),
+    ("cluster.leader.sentinel", &["service", "port", "password_secret"]),
+    ("cluster.leader.sentinel.password_secret", &["name", "key"]),
+    ("postgres", &["users_secret"]),
 ];
 
-const VALUE_MATCH: &str = "exact prefix suffix contains regex present";
-const CONDITION: &str = "status json equals in equals_json equals_self is_unset header";
-
-pub(super) const CLUSTER: Blocks = &[
-    (
-        "cluster",
-        "load_balancing sticky protocol proxy_protocol health_check outlier_detection panic slow_start connect_timeout \
-         connection_pool limits adaptive_concurrency overload_protection tenant retry_budget leader",
-    ),
-    (
-        "cluster.load_balancing",
-        "policy hash_on hash_balance_factor zone_aware prefer",
-    ),
-    ("cluster.sticky", "cookie ttl"),
-    (
-        "cluster.health_check",
-        "path grpc_service tcp port method headers expect_status interval timeout healthy_threshold unhealthy_threshold",
-    ),
-    ("cluster.health_check.headers", "*"),
-    (
-        "cluster.outlier_detection",
-        "mode consecutive_gateway_errors consecutive_local_errors consecutive_5xx failure_rate latency_factor \
-         min_requests window base_ejection_time max_ejection_time max_ejection_percent rehearsals",
-    ),
-    ("cluster.panic", "threshold to"),
-    (
-        "cluster.connection_pool",
-        "max_connections_per_endpoint max_idle_per_endpoint idle_timeout max_requests_per_connection tcp_keepalive",
-    ),
-    (
-        "cluster.limits",
-        "max_in_flight max_in_flight_per_endpoint max_queue queue_timeout",
-    ),
-    ("cluster.adaptive_concurrency", "mode min max"),
-    ("cluster.retry_budget", "percent min_per_second window"),
-    (
-        "cluster.leader",
-        "preset http grpc kubernetes_lease durability strong_read position_is_confirmed assume_leader_linearizable \
-         from_responses interval timeout max_age on_conflict hold max_fallback_reads old_leader_requests epoch_header \
-         user password_secret dbname database_port sentinel",
-    ),
-    ("cluster.leader.password_secret", "name key"),
-    (
-        "cluster.leader.sentinel",
-        "name service port user password_secret",
-    ),
-    ("cluster.leader.sentinel.password_secret", "name key"),
-    (
-        "cluster.leader.http",
-        "port path method body headers leader_when replica_when reserved_when idle_when fresh_when settled_when \
-         alone_when epoch cluster_id position timeline lag_ms last_contact",
-    ),
-    ("cluster.leader.http.headers", "*"),
-    (
-        "cluster.leader.grpc",
-        "port health method request leader_when replica_when reserved_when idle_when fresh_when settled_when epoch \
-         cluster_id position timeline lag_ms",
-    ),
-    ("cluster.leader.kubernetes_lease", "name"),
-    ("cluster.leader.strong_read", "query headers"),
-    ("cluster.leader.strong_read.query", "*"),
-    ("cluster.leader.strong_read.headers", "*"),
-    (
-        "cluster.leader.from_responses",
-        "redirect redirect_status header not_leader_status grpc_status grpc_contains body_contains error_contains \
-         behind_status fly_replay",
-    ),
-    (
-        "cluster.leader.hold",
-        "max_wait max_requests max_failover min_between",
-    ),
+/// Keys that the CRD and messages list last, and not in the order of their table. This permits nothing.
+const LISTED_LAST: [(&str, &[&str]); 3] = [
+    (ROUTE, &["buffer", "cache", "rules"]),
+    (CLUSTER, &["retry_budget", "leader"]),
+    (POSTGRES, &["idle_timeout"]),
 ];
 
-pub(super) const POSTGRES: Blocks = &[
-    ("postgres", "consistency users_secret idle_timeout"),
-    (
-        "postgres.consistency",
-        "policy max_staleness wait_for_replica on_lost",
-    ),
-];
-
-/// Blocks for which a bare text would be read as the name of a file.
-const NO_SHORT_FORM: [&str; 1] = ["route.operation.grpc"];
 /// Texts that the proxy reads as templates.
 const TEMPLATES: [&str; 6] = [
     "route.request_headers.set.*",
@@ -188,59 +60,137 @@ const TEMPLATES: [&str; 6] = [
     "route.fallback.direct_response.body",
 ];
 
-/// The keys of the outermost block.
-pub(super) fn outer_keys(blocks: Blocks) -> impl Iterator<Item = &'static str> {
-    blocks.iter().take(1).flat_map(|(_, keys)| keys.split(' '))
+#[derive(Default)]
+struct Block {
+    /// The permitted keys, or [`ANY`] alone.
+    keys: Vec<&'static str>,
+    /// True if a bare value would stand for a key that is not permitted, as it does for the file in `operation.grpc`.
+    refuses_short_form: bool,
+}
+
+/// Blocks by their paths. Any other path cannot have keys.
+type Blocks = BTreeMap<String, Block>;
+
+static BLOCKS: LazyLock<Blocks> = LazyLock::new(|| {
+    let mut blocks = Blocks::new();
+    add_table(&mut blocks, ROUTE, &Policy::table());
+    add_table(&mut blocks, "route.rules.match", &RouteMatch::table());
+    add_table(&mut blocks, CLUSTER, &Cluster::table());
+    add_table(&mut blocks, POSTGRES, &ListenerPostgres::table());
+    for (path, keys) in POLICY_KEYS {
+        blocks.entry(path.to_owned()).or_default().keys.extend(keys);
+    }
+    for (path, last) in LISTED_LAST {
+        let keys = &mut blocks.entry(path.to_owned()).or_default().keys;
+        keys.sort_by_key(|key| last.iter().position(|other| other == key));
+    }
+    blocks
+});
+
+fn add_table(blocks: &mut Blocks, path: &str, table: &Table) {
+    let mut block = Block::default();
+    for row in table.rows.iter().filter(|row| row.is_for_tenants) {
+        block.keys.push(row.key);
+        add_value(blocks, &format!("{path}.{}", row.key), &row.ty);
+    }
+    block.refuses_short_form = table.short.is_some_and(|short| !block.keys.contains(&short));
+    blocks.insert(path.to_owned(), block);
+}
+
+fn add_value(blocks: &mut Blocks, path: &str, ty: &FieldType) {
+    match ty {
+        FieldType::Object(table) => add_table(blocks, path, &table()),
+        FieldType::Map(inner) => {
+            blocks.entry(path.to_owned()).or_default().keys = vec![ANY];
+            add_value(blocks, &format!("{path}.{ANY}"), inner);
+        }
+        FieldType::Off(inner) | FieldType::Many(inner) | FieldType::List(inner) => {
+            add_value(blocks, path, inner)
+        }
+        FieldType::Either(first, second) => {
+            add_value(blocks, path, first);
+            add_value(blocks, path, second);
+        }
+        FieldType::Bool
+        | FieldType::Int
+        | FieldType::Text { .. }
+        | FieldType::Words(_)
+        | FieldType::Any
+        | FieldType::Json => {}
+    }
+}
+
+fn refuses_short_form(path: &str) -> bool {
+    BLOCKS.get(path).is_some_and(|block| block.refuses_short_form)
+}
+
+/// Every path that a policy may set, sorted, each with the restriction on its value if it has one.
+#[must_use]
+pub fn permitted_paths() -> Vec<String> {
+    let mut paths = Vec::new();
+    for (parent, block) in &*BLOCKS {
+        for key in &block.keys {
+            let mut path = format!("{parent}.{key}");
+            if refuses_short_form(&path) {
+                path += " (only as a block)";
+            } else if TEMPLATES.contains(&path.as_str()) {
+                path += " (no template)";
+            }
+            paths.push(path);
+        }
+    }
+    paths.sort();
+    paths
+}
+
+/// The keys of [`ROUTE`], [`CLUSTER`] or [`POSTGRES`].
+pub(super) fn outer_keys(section: &str) -> impl Iterator<Item = &'static str> {
+    let block = BLOCKS.get(section);
+    block.into_iter().flat_map(|block| block.keys.iter().copied())
 }
 
 /// A copy of `written` without templates, unless it has a key that is not permitted.
-pub(super) fn copy(written: &Keys, blocks: Blocks) -> Result<Keys, String> {
+pub(super) fn copy(written: &Keys, section: &str) -> Result<Keys, String> {
     let mut copy = written.clone();
-    block(&mut copy, blocks[0].0, blocks)?;
+    block(&mut copy, section)?;
     Ok(copy)
 }
 
-fn block(keys: &mut Keys, path: &str, blocks: Blocks) -> Result<(), String> {
-    let is_condition = path.starts_with("cluster.leader.") && path.ends_with("_when");
-    let listed = blocks
-        .iter()
-        .find(|(known, _)| *known == path)
-        .map(|(_, keys)| *keys);
-    let Some(permitted) = listed.or(is_condition.then_some(CONDITION)) else {
+fn block(keys: &mut Keys, path: &str) -> Result<(), String> {
+    let Some(Block { keys: permitted, .. }) = BLOCKS.get(path) else {
         return Err(format!("`{path}` cannot have keys"));
     };
     for (key, inner) in keys {
-        if permitted != "*" && !permitted.split(' ').any(|known| known == key) {
-            let known = permitted.replace(' ', ", ");
+        let key = if *permitted == [ANY] { ANY } else { key.as_str() };
+        if !permitted.contains(&key) {
             return Err(format!(
-                "`{path}.{key}` is not permitted in a policy{}; there are {known}",
-                advice(path, key, permitted)
+                "`{path}.{key}` is not permitted in a policy{}; there are {}",
+                advice(path, key, permitted),
+                permitted.join(", ")
             ));
         }
-        let key = if permitted == "*" { permitted } else { key.as_str() };
-        value(inner, &format!("{path}.{key}"), blocks)?;
+        value(inner, &format!("{path}.{key}"))?;
     }
     Ok(())
 }
 
-fn advice(path: &str, key: &str, permitted: &str) -> String {
-    let is_outer = |blocks: Blocks| blocks[0].0 == path;
+fn advice(path: &str, key: &str, permitted: &[&str]) -> String {
     let home = [ROUTE, CLUSTER]
         .into_iter()
-        .find(|blocks| outer_keys(blocks).any(|known| known == key));
-    match (home, nearest(key, permitted.split(' '))) {
-        (Some(home), _) if is_outer(ROUTE) || is_outer(CLUSTER) => format!(" (move it to `{}`)", home[0].0),
+        .find(|section| outer_keys(section).any(|known| known == key));
+    match (home, nearest(key, permitted.iter().copied())) {
+        (Some(home), _) if [ROUTE, CLUSTER].contains(&path) => format!(" (move it to `{home}`)"),
         (_, Some(meant)) => format!(" (did you mean `{meant}`?)"),
         (_, None) => String::new(),
     }
 }
 
-fn value(written: &mut Value, path: &str, blocks: Blocks) -> Result<(), String> {
+fn value(written: &mut Value, path: &str) -> Result<(), String> {
     match written {
-        Value::Object(keys) => block(keys, path, blocks),
-        Value::Array(items) => items.iter_mut().try_for_each(|item| value(item, path, blocks)),
+        Value::Object(keys) => block(keys, path),
+        Value::Array(items) => items.iter_mut().try_for_each(|item| value(item, path)),
         Value::Null => Err(format!("`{path}` has no value")),
-        _ if NO_SHORT_FORM.contains(&path) => Err(format!("`{path}` must be a block")),
+        _ if refuses_short_form(path) => Err(format!("`{path}` must be a block")),
         Value::String(text) if TEMPLATES.contains(&path) => {
             *text = literal(text);
             Ok(())

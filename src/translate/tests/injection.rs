@@ -1,6 +1,6 @@
 //! The patch for a pod, and what the webhooks refuse.
 
-use bellwether_translate::mesh::{Identity, Injector, PodFacts, check_namespace, check_pod, check_workload};
+use bellwether_translate::mesh::{Identity, Injector, PodFacts, check_pod, check_workload};
 use bellwether_translate::workload::PodSettings;
 use serde_json::{Value, json};
 
@@ -24,7 +24,13 @@ fn inject_with(pod: &Value, of_namespace: &str, limits: &str, identity: Identity
     let resources = yaml("{ requests: { cpu: 50m, memory: 32Mi }, limits: { memory: 256Mi } }");
     let (files, _) = sidecar_files::round(&mut sidecar_files::translator(), of_namespace, None);
     let limits = [yaml(&format!("{{ {limits} }}"))];
-    let operations = Injector::new(settings, &resources, identity)?.patch(pod, "shop", &files, &limits)?;
+    let operations = Injector::new(settings, &resources, identity)?.patch(
+        pod,
+        "shop",
+        &files,
+        &limits,
+        &PodFacts::default(),
+    )?;
     Ok(apply(pod, &operations))
 }
 
@@ -129,9 +135,7 @@ fn with_cni_the_plugin_and_an_unprivileged_container_get_the_same_rules() {
         facts.probe_key = Some(key.to_owned());
         apply(
             pod,
-            &injector
-                .patch_with(pod, "shop", &files, &[], &facts)
-                .expect("a patch"),
+            &injector.patch(pod, "shop", &files, &[], &facts).expect("a patch"),
         )
     };
     let annotations =
@@ -249,6 +253,8 @@ fn only_the_mode_of_a_running_pod_can_change() {
 
 #[test]
 fn a_namespace_is_judged_by_what_changes() {
+    let injector =
+        Injector::new(PodSettings::default(), &json!({}), Identity::default()).expect("an injector");
     for metadata in [
         "annotations: { bellwether/mode: STRICT }",
         "annotations: { bellwether/except-ports: '80' }",
@@ -258,11 +264,13 @@ fn a_namespace_is_judged_by_what_changes() {
     ] {
         let namespace = yaml(&format!("metadata: {{ {metadata} }}"));
         assert!(
-            check_namespace(&namespace, &Value::Null, "system").is_err(),
+            injector
+                .check_namespace(&namespace, &Value::Null, "system")
+                .is_err(),
             "{metadata}"
         );
         assert!(
-            check_namespace(&namespace, &namespace, "system").is_ok(),
+            injector.check_namespace(&namespace, &namespace, "system").is_ok(),
             "{metadata}"
         );
     }

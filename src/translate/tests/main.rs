@@ -14,6 +14,7 @@ mod ingress;
 mod injection;
 mod leaving;
 mod meshed_gateways;
+mod permitted;
 mod precedence;
 mod properties;
 mod requests;

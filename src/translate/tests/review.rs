@@ -37,6 +37,21 @@ fn a_mistake_is_refused_with_its_remedy_whatever_else_exists() {
             "cluster: { circuit_breaker: off }",
             "move it to `route`",
         ),
+        (
+            "Service/a",
+            "route: { retry: { max_body_size: 1GiB } }",
+            "`route.retry.max_body_size` is not permitted",
+        ),
+        (
+            "Service/a",
+            "route: { operation: { grpc: api.pb } }",
+            "`route.operation.grpc` must be a block",
+        ),
+        (
+            "Service/a",
+            "route: { timeout: { seconds: 1 } }",
+            "`route.timeout` cannot have keys",
+        ),
         ("Service/a", "route: { timeout: soon }", "`soon`"),
         ("Service/a", "cluster: { leader: ectd }", "`etcd`"),
         ("Service/a", "route: { allow: 10.0.0.0/8 }", "must have `peers`"),

@@ -141,6 +141,7 @@ impl ChunkedDecoder {
     }
 
     /// True if [`ChunkedData::End`] has been returned.
+    #[cfg(test)]
     pub(crate) fn is_done(&self) -> bool {
         self.state == ChunkedState::Done
     }

@@ -118,7 +118,7 @@ pub(crate) fn informational(out: &mut BytesMut, status: StatusCode, headers: &He
     out.extend_from_slice(b"\r\n");
 }
 
-/// Writes the part before the `length` bytes of a chunk; [`chunk_suffix`] belongs after them.
+/// Writes the part before the `length` bytes of a chunk; a line end belongs after them.
 ///
 /// `length` must not be 0, because an empty chunk ends the body.
 pub(crate) fn chunk_prefix(out: &mut BytesMut, length: usize) {
@@ -128,11 +128,6 @@ pub(crate) fn chunk_prefix(out: &mut BytesMut, length: usize) {
     for digit in (0..digits).rev() {
         out.put_u8(b"0123456789abcdef"[(length >> (digit * 4)) & 15]);
     }
-    out.extend_from_slice(b"\r\n");
-}
-
-/// Writes the part after the bytes of a chunk.
-pub(crate) fn chunk_suffix(out: &mut BytesMut) {
     out.extend_from_slice(b"\r\n");
 }
 

@@ -263,17 +263,11 @@ pub(crate) fn is_to_head(buf: &[u8]) -> bool {
 /// further one while `buf` only grows at its end, and is 0 again when a head has been returned. Its value has no meaning for the
 /// caller.
 ///
+/// `takes_backslashes` accepts a backslash in the path.
+///
 /// # Errors
 /// The first error found; `buf` cannot be parsed again afterwards.
 pub fn parse_request(
-    buf: &mut BytesMut,
-    limits: &HeadLimits,
-    scanned: &mut usize,
-) -> Result<Option<ParsedRequest>, HeadError> {
-    parse_request_with(buf, limits, scanned, false)
-}
-
-pub(super) fn parse_request_with(
     buf: &mut BytesMut,
     limits: &HeadLimits,
     scanned: &mut usize,
@@ -788,7 +782,7 @@ mod tests {
     use super::*;
 
     fn request_with(bytes: &[u8], limits: &HeadLimits) -> Result<Option<ParsedRequest>, HeadError> {
-        parse_request(&mut BytesMut::from(bytes), limits, &mut 0)
+        parse_request(&mut BytesMut::from(bytes), limits, &mut 0, false)
     }
 
     fn request(bytes: impl AsRef<[u8]>) -> Result<ParsedRequest, HeadError> {
@@ -823,7 +817,7 @@ mod tests {
     fn a_request_is_read_with_its_framing() {
         let mut buf =
             BytesMut::from("POST /a?b=c HTTP/1.1\r\nHost: h\r\nContent-Length: 3\r\nX-A:\t b \t\r\n\r\nabc");
-        let head = parse_request(&mut buf, &HeadLimits::default(), &mut 0)
+        let head = parse_request(&mut buf, &HeadLimits::default(), &mut 0, false)
             .unwrap()
             .unwrap();
         assert_eq!(head.method, Method::POST);
@@ -840,7 +834,7 @@ mod tests {
     fn the_target_shares_the_bytes_that_were_read() {
         let mut buf = BytesMut::from("GET /a HTTP/1.1\r\nHost: somewhere\r\n\r\n");
         let range = buf.as_ptr_range();
-        let head = parse_request(&mut buf, &HeadLimits::default(), &mut 0)
+        let head = parse_request(&mut buf, &HeadLimits::default(), &mut 0, false)
             .unwrap()
             .unwrap();
         assert!(range.contains(&head.uri.path().as_ptr()));
@@ -1533,7 +1527,7 @@ mod tests {
         let mut buf =
             BytesMut::from("GET /1 HTTP/1.1\r\nHost: a\r\n\r\n\r\nGET /2 HTTP/1.1\r\nHost: a\r\n\r\n\r\n");
         let mut scanned = 0;
-        let mut next = || parse_request(&mut buf, &HeadLimits::default(), &mut scanned).unwrap();
+        let mut next = || parse_request(&mut buf, &HeadLimits::default(), &mut scanned, false).unwrap();
         assert_eq!(next().unwrap().uri, "/1");
         assert_eq!(next().unwrap().uri, "/2");
         assert!(next().is_none());
@@ -1583,7 +1577,7 @@ mod tests {
         let head = b"GET / HTTP/1.1\r\nHost: a\r\n\r\n";
         for (index, &byte) in head.iter().enumerate() {
             buf.extend_from_slice(&[byte]);
-            let result = parse_request(&mut buf, &HeadLimits::default(), &mut scanned).unwrap();
+            let result = parse_request(&mut buf, &HeadLimits::default(), &mut scanned, false).unwrap();
             assert_eq!(result.is_some(), index + 1 == head.len());
             if result.is_none() {
                 assert_eq!(scanned & !FIRST_LINE, index + 1);

@@ -37,10 +37,10 @@ pub(crate) const CHUNK_LIMITS: chunked::ChunkedLimits = chunked::ChunkedLimits {
 /// All laws for request heads. `cuts` are the places, in any order, where the input is cut into reads.
 pub fn request(input: &[u8], cuts: &[usize]) {
     let whole = drive(input, &[], |buf, scanned| {
-        head::parse_request(buf, &LIMITS, scanned)
+        head::parse_request(buf, &LIMITS, scanned, false)
     });
     let cut = drive(input, cuts, |buf, scanned| {
-        head::parse_request(buf, &LIMITS, scanned)
+        head::parse_request(buf, &LIMITS, scanned, false)
     });
     same(&whole, &cut, cuts);
     let (Ok(Some(head)), rest) = whole else { return };
@@ -85,7 +85,7 @@ pub fn request(input: &[u8], cuts: &[usize]) {
     );
     let wire = out.clone();
     // The proxy's own fields are added, so the limits of the first parse do not apply to the second.
-    let again = head::parse_request(&mut out, &HeadLimits::default(), &mut 0)
+    let again = head::parse_request(&mut out, &HeadLimits::default(), &mut 0, false)
         .unwrap()
         .unwrap();
     assert!(out.is_empty(), "bytes are left behind the head: {out:?}");
@@ -208,7 +208,7 @@ pub fn chunked(input: &[u8], cuts: &[usize]) {
         for piece in data.chunks(7) {
             encode::chunk_prefix(&mut out, piece.len());
             out.extend_from_slice(piece);
-            encode::chunk_suffix(&mut out);
+            out.extend_from_slice(b"\r\n");
         }
         encode::last_chunk(&mut out, trailers.as_ref());
         let again = decode(&out, &[], ChunkedDecoder::new(chunked::ChunkedLimits::default()));

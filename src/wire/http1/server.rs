@@ -338,7 +338,7 @@ impl Http1ServerConnection {
             return None;
         }
         let head_only = head::is_to_head(&input.buffer);
-        match head::parse_request_with(
+        match head::parse_request(
             &mut input.buffer,
             &self.settings.limits,
             &mut input.scanned,

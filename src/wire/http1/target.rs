@@ -57,15 +57,13 @@ pub fn encoded(target: &[u8]) -> Cow<'_, [u8]> {
     let mut out = start.to_vec();
     for &byte in rest {
         if is_encoded(byte) {
-            out.extend([b'%', HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
+            out.extend(percent_encoding::percent_encode_byte(byte).bytes());
         } else {
             out.push(byte);
         }
     }
     Cow::Owned(out)
 }
-
-const HEX: &[u8; 16] = b"0123456789ABCDEF";
 
 #[cfg(test)]
 mod tests {

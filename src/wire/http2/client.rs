@@ -32,16 +32,7 @@ use bellwether_net::Io;
 
 /// Bytes that a server may send on a new stream before they are read. The connection adds no limit, so streams that pause leave
 /// the others alone.
-#[derive(Debug, Clone, Copy)]
-pub struct Windows {
-    stream: u32,
-}
-
-impl Windows {
-    /// 128 KiB.
-    pub const USUAL: Self = Self { stream: 128 << 10 };
-}
-
+const FIRST_WINDOW: u32 = 128 * 1024;
 const SEND_BUFFER: usize = 128 * 1024;
 /// Greatest size of a head or of trailers.
 const HEADER_LIST: u32 = 64 * 1024;
@@ -61,17 +52,8 @@ pub struct Http2Connection {
 /// Opens connections whose windows grow, and whose silence is tested.
 #[derive(Debug, Clone, Copy)]
 pub struct Http2Client<'a> {
-    windows: Windows,
-    tools: Option<&'a Toolbox>,
+    tools: &'a Toolbox,
     keepalive: Option<Keepalive>,
-}
-
-/// Opens a connection with fixed windows. It is usable once the peer's settings are known or assumed.
-///
-/// # Errors
-/// The stream failed before the preface was sent.
-pub async fn handshake(io: Io, windows: Windows) -> Result<Http2Connection, h2::Error> {
-    Http2Client::fixed(windows).handshake(io).await
 }
 
 /// Reaction of a peer to the connection preface.
@@ -88,22 +70,10 @@ pub enum PrefaceReply {
 impl<'a> Http2Client<'a> {
     /// Creates a client for the worker of these tools.
     pub const fn new(tools: &'a Toolbox, keepalive: Option<Keepalive>) -> Self {
-        Self {
-            windows: Windows::USUAL,
-            tools: Some(tools),
-            keepalive,
-        }
+        Self { tools, keepalive }
     }
 
-    const fn fixed(windows: Windows) -> Self {
-        Self {
-            windows,
-            tools: None,
-            keepalive: None,
-        }
-    }
-
-    /// Like [`handshake`].
+    /// Opens a connection. It is usable once the peer's settings are known or assumed.
     ///
     /// # Errors
     /// The stream failed before the preface was sent.
@@ -111,7 +81,7 @@ impl<'a> Http2Client<'a> {
         self.start(self.link(io)).await
     }
 
-    /// Like [`try_handshake`].
+    /// Opens a connection to a peer that may not speak HTTP/2. Sends no request, so another protocol can be tried afterwards.
     pub async fn try_handshake(self, io: Io) -> PrefaceReply {
         let link = self.link(io);
         let first_byte = link.batch.first_byte();
@@ -128,15 +98,8 @@ impl<'a> Http2Client<'a> {
 
     fn link(self, io: Io) -> Rc<Link> {
         io.limit_unacknowledged();
-        let overload = self
-            .tools
-            .map(|tools| Arc::clone(&tools.overload))
-            .unwrap_or_default();
-        Link::new(
-            io,
-            Peer::Server,
-            Inflow::new(self.windows.stream, HEADER_LIST, overload),
-        )
+        let overload = Arc::clone(&self.tools.overload);
+        Link::new(io, Peer::Server, Inflow::new(FIRST_WINDOW, HEADER_LIST, overload))
     }
 
     async fn start(self, link: Rc<Link>) -> Result<Http2Connection, h2::Error> {
@@ -152,12 +115,7 @@ impl<'a> Http2Client<'a> {
             .data_frame_budget(SHARED_SMALL_FRAMES)
             .handshake::<_, Bytes>(link.io())
             .await?;
-        let driver = Driver::new(
-            connection,
-            link,
-            self.tools.map(|tools| &tools.wheel),
-            self.keepalive,
-        );
+        let driver = Driver::new(connection, link, &self.tools.wheel, self.keepalive);
         let state = Arc::clone(&driver.state);
         tokio::task::spawn_local(driver.run());
         Ok(Http2Connection { send, state })
@@ -298,19 +256,6 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http2Exchange<B> {
     /// # Errors
     /// [`ExchangeError::NotProcessed`] when the connection accepts no more requests; nothing was sent then.
     pub fn start(
-        connection: &Http2Connection,
-        request: Request<()>,
-        body: B,
-        connect: bool,
-    ) -> Result<Self, ExchangeError> {
-        Self::start_on(connection.clone(), request, body, connect)
-    }
-
-    /// Like [`Self::start`], for a caller that has a handle to spare.
-    ///
-    /// # Errors
-    /// The same.
-    pub fn start_on(
         mut connection: Http2Connection,
         request: Request<()>,
         body: B,

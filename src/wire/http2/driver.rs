@@ -42,7 +42,7 @@ pub(super) struct Driver {
     link: Rc<Link>,
     pub(super) state: Arc<ConnectionState>,
     progress: Progress,
-    watch: Option<Watch>,
+    watch: Watch,
 }
 
 struct Watch {
@@ -57,7 +57,7 @@ impl Driver {
     pub(super) fn new(
         mut connection: h2::client::Connection<Linked, Bytes>,
         link: Rc<Link>,
-        wheel: Option<&Wheel>,
+        wheel: &Wheel,
         keepalive: Option<Keepalive>,
     ) -> Self {
         Self {
@@ -74,12 +74,12 @@ impl Driver {
                 heard: AtomicU32::new(0),
                 settled: SetOnce::new(),
             }),
-            watch: wheel.map(|wheel| Watch {
+            watch: Watch {
                 liveness: Liveness::new(keepalive, wheel.now()),
                 wheel: wheel.clone(),
                 timer: wheel.timer(),
                 pings: keepalive.and_then(|_| connection.ping_pong()),
-            }),
+            },
             progress: link.progress(),
             connection,
             link,
@@ -116,9 +116,7 @@ impl Driver {
                 continue;
             }
             self.publish();
-            let Some(watch) = &mut self.watch else {
-                return Poll::Pending;
-            };
+            let watch = &mut self.watch;
             match std::task::ready!(watch.poll_step(cx)) {
                 // Fails while earlier settings are unanswered, which are as good a test.
                 Step::Test => drop(self.connection.set_initial_window_size(UNBOUNDED)),
@@ -161,18 +159,17 @@ impl Driver {
         if now.is_settled && !before.is_settled {
             _ = state.settled.set(());
         }
-        if let Some(watch) = &mut self.watch {
-            // A PING must not come early, so only for it the clock is read.
-            let time = if watch.pings.is_some() {
-                watch.wheel.now()
-            } else {
-                watch.wheel.recent()
-            };
-            watch.liveness.follow(before, now, time);
-            if state.is_doubted.load(Ordering::Relaxed) {
-                state.is_doubted.store(false, Ordering::Relaxed);
-                watch.liveness.doubt(time);
-            }
+        let watch = &mut self.watch;
+        // A PING must not come early, so only for it the clock is read.
+        let time = if watch.pings.is_some() {
+            watch.wheel.now()
+        } else {
+            watch.wheel.recent()
+        };
+        watch.liveness.follow(before, now, time);
+        if state.is_doubted.load(Ordering::Relaxed) {
+            state.is_doubted.store(false, Ordering::Relaxed);
+            watch.liveness.doubt(time);
         }
     }
 }

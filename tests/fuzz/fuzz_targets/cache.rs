@@ -2,10 +2,8 @@
 #![no_main]
 #![allow(dead_code, reason = "the store is left out")]
 
-#[path = "../../../src/cache/conditions.rs"]
+#[path = "../../../src/message/conditions.rs"]
 mod conditions;
-#[path = "../../../src/cache/date.rs"]
-mod date;
 #[path = "../../../src/cache/directives.rs"]
 mod directives;
 #[path = "../../../src/cache/freshness.rs"]
@@ -42,7 +40,7 @@ use bellwether_core::Moment;
 use bellwether_headers::Headers;
 use http::{HeaderName, HeaderValue};
 
-use conditions::{Selection, select};
+use conditions::{NewerCopy, Selection, select};
 use freshness::{Settings, StaleIfError};
 use key::UrlPrefix;
 use request::{Audience, Wishes};
@@ -94,7 +92,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     {
         assert!(terms.freshness.seconds_left(&SETTINGS, Moment::ZERO) >= 0);
     }
-    if let Selection::Part(range) = select(&headers, &headers, Some(100)) {
+    if let Selection::Part(range) = select(&headers, &headers, Some(100), NewerCopy::IsCurrent) {
         assert!(range.start < range.end && range.end <= 100);
     }
     drop(str::from_utf8(input).map(UrlPrefix::parse));

@@ -13,6 +13,7 @@ use http::header::HeaderMap;
 use libfuzzer_sys::arbitrary::{Result, Unstructured};
 use message::edits::HeaderEdits;
 use message::is_field_value;
+use message::request_field::RequestValues;
 use message::template::{Template, TemplateField, TemplateValues};
 
 const NAMES: [&str; 12] = [
@@ -143,7 +144,7 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
     let Ok(edits) = edits else { return Ok(()) };
     let before = headers.clone();
     let mut lines = Headers::from(&headers);
-    edits.apply(&mut lines, &values);
+    edits.apply(&mut lines, &values, RequestValues::none());
     headers = lines.to_map();
     for (name, value) in &headers {
         assert!(is_field_value(value.as_bytes()), "{name}: {value:?}");

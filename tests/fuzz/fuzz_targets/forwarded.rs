@@ -36,9 +36,9 @@ fn ip(u: &mut Unstructured<'_>) -> Result<IpAddr> {
 }
 
 /// The fields of a request as the service gets them: those that came and those that we add.
-fn write(hop: &Hop, headers: &mut HeaderMap, host: &HeaderValue) {
+fn write(hop: &Hop, peer: IpAddr, headers: &mut HeaderMap, host: &HeaderValue) {
     let (mut lines, mut added) = (Headers::from(&*headers), Headers::new());
-    hop.write(&mut lines, &mut added, host, hop.peer());
+    hop.write(&mut lines, &mut added, host, peer);
     lines.append_all(&added);
     *headers = lines.to_map();
 }
@@ -63,6 +63,7 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
         let mut headers = sent.clone();
         write(
             &Hop::new(peer, scheme, 443, Trust::Untrusted),
+            peer,
             &mut headers,
             &host,
         );
@@ -84,7 +85,12 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
             if headers.is_empty() {
                 headers.insert(field, HeaderValue::from_static("unknown"));
             }
-            write(&Hop::new(client, scheme, 80, Trust::Trusted), &mut headers, &host);
+            write(
+                &Hop::new(client, scheme, 80, Trust::Trusted),
+                client,
+                &mut headers,
+                &host,
+            );
             let other = if field == "forwarded" {
                 "x-forwarded-for"
             } else {

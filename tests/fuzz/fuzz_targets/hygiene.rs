@@ -34,7 +34,7 @@ fn all(headers: &Headers, name: &HeaderName) -> Vec<HeaderValue> {
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let mut buf = BytesMut::from(input);
-    let Ok(Some(request)) = head::parse_request(&mut buf, &head::HeadLimits::default(), &mut 0) else {
+    let Ok(Some(request)) = head::parse_request(&mut buf, &head::HeadLimits::default(), &mut 0, false) else {
         return;
     };
     let mut headers = request.headers.clone();
@@ -59,7 +59,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let hop = Hop::new([192, 0, 2, 1].into(), Scheme::Http, 80, Trust::Untrusted);
     let mut added = Headers::new();
     let value = HeaderValue::from_str(&host).expect("a host is a value");
-    hop.write(&mut headers, &mut added, &value, hop.peer());
+    hop.write(&mut headers, &mut added, &value, [192, 0, 2, 1].into());
     added.append(header::VIA, hygiene::via(request.version));
     // Whatever `connection` named, what a service or a check relies on is still there.
     for name in [
@@ -97,7 +97,7 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         headers: 1 << 10,
         target_bytes: 1 << 17,
     };
-    let again = head::parse_request(&mut out, &limits, &mut 0)
+    let again = head::parse_request(&mut out, &limits, &mut 0, false)
         .expect("what we write is a request")
         .expect("and a whole one");
     assert!(out.is_empty(), "bytes are left behind the head: {out:?}");

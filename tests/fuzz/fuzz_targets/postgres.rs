@@ -74,9 +74,10 @@ fn converse(input: &[u8], catalog: &Catalog) {
 }
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
-    let mut catalog = Catalog::default();
-    catalog.add("word", "f", 5);
-    catalog.add("operator", "<>", 1);
+    let catalog = Catalog::of(&[
+        ["word", "f", "extension", "x"],
+        ["operator", "<>", "extension", "x"],
+    ]);
     login(input);
     _ = judge(&String::from_utf8_lossy(input), &catalog);
     converse(input, &catalog);

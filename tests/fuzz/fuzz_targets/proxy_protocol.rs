@@ -9,7 +9,10 @@
 )]
 mod header;
 
-use header::{Header, MAX_HEADER, ProxyVersion, encode, parse};
+use header::{Header, ProxyVersion, encode, parse};
+
+/// The fixed part of version 2, and the longest payload that is accepted.
+const MAX_HEADER: usize = 16 + 4096;
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| {
     let mut verdict = Ok(None);

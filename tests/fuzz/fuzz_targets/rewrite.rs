@@ -11,6 +11,7 @@ use libfuzzer_sys::arbitrary::{Result, Unstructured};
 use message::forwarded::Scheme;
 use message::path::{self, PathDifference, Spellings};
 use message::redirect::{Redirect, RedirectSettings, RedirectedRequest};
+use message::request_field::RequestValues;
 use message::rewrite::{PathRewrite, Rewrite};
 use message::template::TemplateValues;
 
@@ -121,10 +122,7 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
             matched_prefix: Some(prefix),
         };
         // None: it cannot be said without a host, and there is none.
-        let (Some(location), Some(response)) = (
-            redirect.location(&asked, &values),
-            redirect.response(&asked, &values),
-        ) else {
+        let Some(location) = redirect.location(&asked, &values, RequestValues::none()) else {
             assert!(host.is_empty());
             continue;
         };
@@ -137,6 +135,7 @@ fn run(u: &mut Unstructured<'_>) -> Result<()> {
         assert!(at > 0 || !rest.starts_with("//"), "{location}");
         is_target(&rest[at..]);
         assert!(location.is_ascii(), "{location}");
+        let response = message::reply::redirect(redirect.status(), &location);
         assert!(message::is_field_value(response.headers()["location"].as_bytes()));
     }
     Ok(())

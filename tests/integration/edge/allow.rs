@@ -172,7 +172,9 @@ async fn only_the_right_password_passes_also_when_results_are_remembered() {
 #[tokio::test]
 async fn a_change_of_the_file_before_its_watch_begins_is_noticed() {
     let start = Start::new(&config("allow: { users: users }", &Upstream::named("app"))).file("users", ADA);
-    let document = bellwether_config::read(&start.folder().join("bellwether.yaml")).expect("a valid file");
+    let document = bellwether_config::ConfigReader::new()
+        .read(&start.folder().join("bellwether.yaml"))
+        .expect("a valid file");
     let mut diagnostics = document.diagnostics.clone();
     bellwether_snapshot::compile::dry_run(&document, &mut diagnostics).expect("a valid file");
     assert!(!document.recording.is_outdated());

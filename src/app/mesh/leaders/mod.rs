@@ -236,10 +236,10 @@ fn member(cluster: &Cluster, group: &GroupSnapshot, is_it: impl Fn(&Endpoint) ->
 fn leader(cluster: &Cluster, group: &GroupSnapshot, durable: &Durable, now: Moment) -> Option<KnownLeader> {
     let leader = group.view.leader_at(now)?;
     let endpoint = &cluster.endpoints[group.endpoint(&cluster.endpoints, leader.member)?];
-    let mut known = KnownLeader::default();
-    known.pod = endpoint.name.as_deref().unwrap_or_default().to_owned();
-    known.address = address(endpoint);
-    known.epoch = is_shared(leader.epoch).then(|| leader.epoch.to_string());
-    known.cluster_id = durable.cluster_id.as_deref().map(str::to_owned);
-    Some(known)
+    Some(KnownLeader {
+        pod: endpoint.name.as_deref().unwrap_or_default().to_owned(),
+        address: address(endpoint),
+        epoch: is_shared(leader.epoch).then(|| leader.epoch.to_string()),
+        cluster_id: durable.cluster_id.as_deref().map(str::to_owned),
+    })
 }

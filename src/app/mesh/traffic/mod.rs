@@ -217,13 +217,13 @@ fn is_about_traffic(finding: &Finding) -> bool {
 
 fn problem(finding: &Finding, snapshot: &Snapshot) -> StatusProblem {
     let masked = |text: &str| String::from(snapshot.mask.text(text));
-    let mut problem = StatusProblem::default();
-    problem.cause = finding.cause.into();
-    problem.state = finding.impact.name().into();
-    problem.effect = finding.effect().into();
-    problem.title = masked(&finding.title);
-    problem.why = masked(&finding.why);
-    problem.does = masked(&finding.does);
-    problem.you = masked(&finding.you);
-    problem
+    StatusProblem {
+        cause: finding.cause.into(),
+        state: finding.impact.name().into(),
+        effect: finding.effect().into(),
+        title: masked(&finding.title),
+        why: masked(&finding.why),
+        does: masked(&finding.does),
+        you: masked(&finding.you),
+    }
 }

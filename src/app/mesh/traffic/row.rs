@@ -111,10 +111,9 @@ impl Row {
     }
 
     fn set_activity(&mut self, activity: Option<Activity>, now: Instant) {
-        self.reported.activity = activity.unwrap_or_else(|| {
-            let mut idle = Activity::default();
-            idle.idle_seconds = (now - self.used).as_secs();
-            idle
+        self.reported.activity = activity.unwrap_or_else(|| Activity {
+            idle_seconds: (now - self.used).as_secs(),
+            ..Activity::default()
         });
     }
 

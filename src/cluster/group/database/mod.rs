@@ -66,21 +66,6 @@ pub struct DatabaseSettings {
 }
 
 impl DatabaseSettings {
-    /// Settings without credentials and TLS.
-    pub const fn new(engine: Engine) -> Self {
-        Self {
-            engine,
-            user: None,
-            password: None,
-            dbname: None,
-            tls: None,
-            port: None,
-            has_patroni: false,
-            sentinels: None,
-            sentinel_cluster: None,
-        }
-    }
-
     /// False if only Patroni is asked.
     pub const fn logs_in(&self) -> bool {
         !self.has_patroni || self.user.is_some()

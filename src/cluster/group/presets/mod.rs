@@ -41,17 +41,6 @@ pub enum Preset {
 }
 
 impl Preset {
-    /// All known systems.
-    pub(crate) const ALL: [Self; 7] = [
-        Self::Patroni,
-        Self::Etcd,
-        Self::Consul,
-        Self::Vault,
-        Self::Rqlite,
-        Self::Webdis,
-        Self::Orchestrator,
-    ];
-
     /// Durability of an acknowledged write.
     pub const fn durability(self) -> Durability {
         match self {

@@ -421,7 +421,15 @@ fn garbage_makes_nobody_a_leader() {
     assert_eq!(etcd("<html>"), Err(Unreadable::Garbled(200)));
     let missing = Unreadable::Missing("/header/member_id".into());
     assert_eq!(etcd("{}"), Err(missing));
-    for preset in Preset::ALL {
+    for preset in [
+        Preset::Patroni,
+        Preset::Etcd,
+        Preset::Consul,
+        Preset::Vault,
+        Preset::Rqlite,
+        Preset::Webdis,
+        Preset::Orchestrator,
+    ] {
         for body in ["", "null", "[]", "\"leader\"", "{}"] {
             let said = read(preset, 500, &[], body);
             assert!(said.is_err(), "{preset:?} {body}: {said:?}");

@@ -84,20 +84,6 @@ pub enum ReadFrom {
     LeaderPreferred,
     /// All alike.
     Any,
-    /// No choice was made; as [`Self::ReplicaPreferred`] unless the cluster has a preference.
-    Unset,
-}
-
-impl ReadFrom {
-    /// Choice of a route, or the preference of its cluster if the route leaves it open.
-    #[must_use]
-    pub const fn or(self, cluster: Option<Self>) -> Self {
-        match (self, cluster) {
-            (Self::Any | Self::Unset, Some(preferred)) => preferred,
-            (Self::Unset, None) => Self::ReplicaPreferred,
-            (chosen, _) => chosen,
-        }
-    }
 }
 
 /// Mechanism that makes a strong read linearizable.
@@ -124,6 +110,8 @@ pub struct ReadPolicy {
     pub on_stale: OnStale,
     /// Preferred members.
     pub read_from: ReadFrom,
+    /// True if the route has not chosen `read_from`, so that the preference of its cluster takes its place.
+    pub is_read_from_default: bool,
     /// Mechanism for strong reads.
     pub strong: Strong,
     /// True if responses have their position in the head, so that it can be checked before they are passed on.
@@ -503,7 +491,7 @@ impl Placing<'_> {
         let only_leader = self
             .leader
             .is_some_and(|leader| covered == Set::only(leader.member));
-        let may_be_spared = only_leader && self.policy.read_from.or(None) == ReadFrom::ReplicaPreferred;
+        let may_be_spared = only_leader && self.policy.read_from == ReadFrom::ReplicaPreferred;
         if let Some(candidates) = self.prefer(covered).filter(|_| !may_be_spared) {
             return ReadDecision::Serve(candidates);
         }
@@ -614,14 +602,14 @@ impl Placing<'_> {
     fn prefer(&self, mut candidates: Set) -> Option<Set> {
         let leader = self.leader.map(|leader| leader.member);
         let leads = leader.filter(|leader| candidates.contains(*leader));
-        match (self.policy.read_from.or(None), leads) {
+        match (self.policy.read_from, leads) {
             (ReadFrom::LeaderPreferred, Some(leader)) => return Some(Set::only(leader)),
             (ReadFrom::Replica, Some(leader)) => candidates.remove(leader),
             (ReadFrom::ReplicaPreferred, Some(leader)) if candidates.len() > 1 => candidates.remove(leader),
             (ReadFrom::LeaderPreferred, None)
             | (ReadFrom::Replica, None)
             | (ReadFrom::ReplicaPreferred, _)
-            | (ReadFrom::Any | ReadFrom::Unset, _) => {}
+            | (ReadFrom::Any, _) => {}
         }
         (!candidates.is_empty()).then_some(candidates)
     }

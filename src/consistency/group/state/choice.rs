@@ -135,7 +135,7 @@ impl GroupState {
                 .then_some(Regression::Epoch { highest, confirmed })
         });
         if let Some(regression) = other_cluster.or(lower_epoch) {
-            self.fence = Some((regression, now));
+            self.fence = Some(regression);
         }
         if self.fence.is_some() {
             self.accept_in_place(settings, member, now, effects);

@@ -80,16 +80,6 @@ pub enum OnConflict {
     RejectWrites,
 }
 
-/// Condition on which a regression is accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub enum Acceptance {
-    /// An operator accepts it (`mode: cp`).
-    #[default]
-    Operator,
-    /// Acceptance follows by itself, this long after the regression was seen (`mode: ap`).
-    After(Duration),
-}
-
 /// Settings of a group.
 #[derive(Debug, Clone, PartialEq)]
 pub struct GroupSettings {
@@ -110,8 +100,6 @@ pub struct GroupSettings {
     pub takeover_delay: Option<Duration>,
     /// Leader while several members claim to lead.
     pub on_conflict: OnConflict,
-    /// Condition on which a regression is accepted.
-    pub acceptance: Acceptance,
     /// Required identity of the cluster; `None` for that of the first leader.
     pub cluster_id: Option<Arc<str>>,
 }
@@ -127,7 +115,6 @@ impl Default for GroupSettings {
             claim_ttl: Duration::from_secs(5),
             takeover_delay: None,
             on_conflict: OnConflict::HighestEpoch,
-            acceptance: Acceptance::Operator,
             cluster_id: None,
         }
     }
@@ -370,7 +357,6 @@ struct MemberEvidence {
     unreachable: Option<Moment>,
     refused: Option<Moment>,
     foreign: bool,
-    is_disputed: bool,
     /// See [`DatabaseFacts::is_managed`].
     is_managed: bool,
 }
@@ -446,7 +432,7 @@ pub struct GroupState {
     lost: Vec<(ObservationSource, Moment)>,
     /// Time at which each registry was last asked.
     asked: Vec<(ObservationSource, Moment)>,
-    fence: Option<(Regression, Moment)>,
+    fence: Option<Regression>,
     samples: Samples,
     /// Latest position of the leader.
     reached: Option<Reached>,
@@ -555,13 +541,6 @@ impl GroupState {
         self.unrivalled = until;
     }
 
-    /// Names the members whose claims are a conflict even without a second claim, from the next event on.
-    pub fn set_disputed(&mut self, members: &[Member]) {
-        for (place, known) in self.members.iter_mut().enumerate() {
-            known.is_disputed = members.contains(&Member(place as u16));
-        }
-    }
-
     /// Time that a member has lately taken to get a write of the leader.
     #[must_use]
     pub fn delay(&self, member: Member) -> Duration {
@@ -636,7 +615,7 @@ impl GroupState {
     /// Regression for which the group is fenced.
     #[must_use]
     pub fn regression(&self) -> Option<&Regression> {
-        self.fence.as_ref().map(|(regression, _)| regression)
+        self.fence.as_ref()
     }
 
     /// Last changes of leader, the oldest first.
@@ -1057,10 +1036,8 @@ impl GroupState {
         let finding = self.find(settings, now);
         let phase = match finding {
             _ if self.fence.is_some() => GroupPhase::Fenced,
-            LeaderFinding::Claim(claim) if !self.members[claim.member.index()].is_disputed => {
-                self.follow(settings, claim, now, effects)
-            }
-            LeaderFinding::Claim(_) | LeaderFinding::Conflict => {
+            LeaderFinding::Claim(claim) => self.follow(settings, claim, now, effects),
+            LeaderFinding::Conflict => {
                 self.keep_incumbent(settings, now);
                 GroupPhase::Conflict
             }
@@ -1436,18 +1413,10 @@ impl GroupState {
         if self.fence.is_none()
             && let Some(regression) = self.regression_now(now)
         {
-            self.fence = Some((regression.clone(), now));
+            self.fence = Some(regression.clone());
             match self.renumbered_leader(&regression, now) {
                 Some(member) => self.accept_in_place(settings, member, now, effects),
                 None => effects.push(Effect::Fenced(regression)),
-            }
-        }
-        if let (Some((_, since)), Acceptance::After(grace)) = (&self.fence, settings.acceptance) {
-            let end = since.plus(grace);
-            if now >= end {
-                self.accept(settings, now, effects);
-            } else {
-                self.wake = self.wake.min(end);
             }
         }
     }
@@ -1543,7 +1512,7 @@ impl GroupState {
         self.raise(Epoch::new(EpochKind::Proxy, proxy + 1), now);
         self.unsaved = true;
         self.abandon(settings, &claims, effects);
-        let (regression, _) = self.fence.take().unzip();
+        let regression = self.fence.take();
         if let Some(regression) = regression {
             effects.push(Effect::Accepted(regression));
         }

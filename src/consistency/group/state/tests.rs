@@ -427,19 +427,6 @@ fn a_registry_that_goes_back_fences_until_it_is_accepted() {
 }
 
 #[test]
-fn with_availability_before_consistency_it_is_accepted_after_a_grace() {
-    let mut scene = Scene::registry();
-    scene.settings.acceptance = Acceptance::After(secs(3));
-    scene.registry_says(A, key(50));
-    scene.registry_says(B, key(40));
-    scene.wait(secs(2));
-    assert_eq!(scene.phase(), GroupPhase::Fenced);
-    assert!(scene.state.wake() <= scene.now.plus(secs(1)));
-    scene.wait(secs(1));
-    assert_eq!(scene.leader(), Some(B));
-}
-
-#[test]
 fn the_own_word_of_whom_the_registry_names_counts_too() {
     // The key goes to the old leader, whose timeline is the one before.
     let mut scene = Scene::registry();

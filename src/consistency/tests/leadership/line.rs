@@ -65,9 +65,7 @@ impl Line {
     /// Notes the end of a released request.
     pub fn ended(&mut self, has_succeeded: bool, limits: &HoldLimits, now: Moment) -> Vec<Id> {
         self.under_way = self.under_way.saturating_sub(1);
-        if has_succeeded {
-            self.hold.succeeded(now);
-        } else {
+        if !has_succeeded {
             self.hold.failed();
         }
         self.release(limits, now)

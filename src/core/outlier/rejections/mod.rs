@@ -252,8 +252,9 @@ impl ResponseSample {
         }
     }
 
-    /// Like [`ResponseSample::record`], for an endpoint with a `weight` beside others with theirs.
-    pub fn record_weighted<'a, I: Iterator<Item = (&'a Self, u32)>>(
+    /// Records a response of an endpoint with this `weight`. Returns the evidence if the endpoint now serves nothing while the
+    /// `others`, each with its weight, do.
+    pub fn record<'a, I: Iterator<Item = (&'a Self, u32)>>(
         &self,
         pattern: RequestPattern,
         rejection: Option<Rejection>,

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use super::{Rejection, RequestPattern};
 use crate::moment::Moment;
+use crate::operation::OperationTable;
 
-const MOST_OPERATIONS: usize = 64;
 /// Counts cover the present period and the one before it.
 const PERIOD: Duration = Duration::from_secs(30);
 /// Number of rejections from which an operation's name is worth an allocation. Most of a scanner's paths come only once.
@@ -34,9 +34,8 @@ impl Tally {
     }
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct OperationRecord {
-    pub(super) pattern: RequestPattern,
     pub(super) name: Option<Box<str>>,
     pub(super) served_at: Option<Moment>,
     pub(super) rejected_at: Option<(Moment, Rejection)>,
@@ -86,7 +85,7 @@ impl OperationRecord {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct OperationRecords(Vec<OperationRecord>);
+pub(super) struct OperationRecords(OperationTable<RequestPattern, OperationRecord>);
 
 impl OperationRecords {
     /// Records a sampled response. An operation that is new to the table also counts as [rare](RequestPattern::RARE), which makes
@@ -106,22 +105,19 @@ impl OperationRecords {
     }
 
     pub(super) fn set_name(&mut self, pattern: RequestPattern, name: String) {
-        if let Some(record) = self.0.iter_mut().find(|record| record.pattern == pattern) {
+        if let Some(record) = self.0.get_mut(pattern) {
             record.name = Some(name.into());
         }
     }
 
     pub(super) fn get(&self, pattern: RequestPattern) -> Option<&OperationRecord> {
-        self.0.iter().find(|record| record.pattern == pattern)
+        self.0.get(pattern)
     }
 
     pub(super) fn rejected_since(&self, since: Moment) -> Vec<RequestPattern> {
-        let is_rejected = |record: &&OperationRecord| record.rejected_at.is_some_and(|(at, _)| at >= since);
-        self.0
-            .iter()
-            .filter(is_rejected)
-            .map(|record| record.pattern)
-            .collect()
+        let is_rejected = |record: &OperationRecord| record.rejected_at.is_some_and(|(at, _)| at >= since);
+        let rejected = self.0.iter().filter(|(_, record)| is_rejected(record));
+        rejected.map(|(pattern, _)| *pattern).collect()
     }
 
     /// The operations that were rejected at `since` or later, and too often to be a single stray request.
@@ -137,24 +133,10 @@ impl OperationRecords {
     /// True if a request for any of these operations was served at `since` or later.
     pub(super) fn has_served(&self, patterns: &[RequestPattern], since: Moment) -> bool {
         let mut records = self.0.iter();
-        records.any(|record| record.served_at >= Some(since) && patterns.contains(&record.pattern))
+        records.any(|(pattern, record)| record.served_at >= Some(since) && patterns.contains(pattern))
     }
 
     fn entry(&mut self, pattern: RequestPattern) -> &mut OperationRecord {
-        if let Some(index) = self.0.iter().position(|record| record.pattern == pattern) {
-            return &mut self.0[index];
-        }
-        if self.0.len() == MOST_OPERATIONS
-            && let Some(oldest) = (0..self.0.len()).min_by_key(|index| self.0[*index].latest())
-        {
-            self.0.swap_remove(oldest);
-        }
-        self.0.push_mut(OperationRecord {
-            pattern,
-            name: None,
-            served_at: None,
-            rejected_at: None,
-            tallies: Default::default(),
-        })
+        self.0.entry(pattern, OperationRecord::latest)
     }
 }

@@ -45,7 +45,7 @@ impl Cluster {
             let (pattern, own) = (RequestPattern::of("GET", &path, false), &self.endpoints[index].0);
             own.learn_name(pattern, "GET", &path);
             let rejection = (status != 200).then_some(Rejection::Status(status));
-            if let Some(evidence) = own.record_weighted(
+            if let Some(evidence) = own.record(
                 pattern,
                 rejection,
                 self.beside(index),
@@ -187,7 +187,7 @@ fn a_single_key_may_be_refused_because_it_is_revoked() {
             let pattern = RequestPattern::with_authorization("GET", "/", Some(&[number as u8 % keys]));
             let record = |index: usize, rejection| {
                 let own = &cluster.endpoints[index].0;
-                own.record_weighted(
+                own.record(
                     pattern,
                     rejection,
                     cluster.beside(index),

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bellwether_core::breaker::Traits;
 use bellwether_core::outlier::RequestPattern;
 use bellwether_core::shed::Priority;
-use bellwether_core::{Prng, pages};
+use bellwether_core::{Prng, operation};
 
 use crate::world::Page;
 
@@ -56,7 +56,7 @@ pub struct Order {
 /// What the proxy's rules know about a request: its method, its URL and its caller.
 #[derive(Debug, Clone, Copy)]
 pub struct Operation {
-    pub page: pages::Page,
+    pub page: operation::OperationId,
     pub traits: Traits,
     pub pattern: RequestPattern,
     pub caller: u32,
@@ -69,7 +69,7 @@ impl Operation {
             None => (target, None),
         };
         Self {
-            page: pages::Page::of(method, path, query),
+            page: operation::OperationId::of(method, path, query),
             traits: Traits::of(method, path, caller),
             pattern: RequestPattern::of(method, path, false),
             caller,

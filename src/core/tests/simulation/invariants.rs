@@ -155,19 +155,12 @@ impl Watched {
     }
 
     /// Reports a result.
-    pub fn record(
-        &mut self,
-        held: Held,
-        outcome: AttemptOutcome,
-        now: Moment,
-        rng: &mut Prng,
-        trace: &mut Trace,
-    ) {
+    pub fn record(&mut self, held: Held, outcome: AttemptOutcome, now: Moment, trace: &mut Trace) {
         let late = held.epoch != self.epoch;
         let before = self.report(now);
         let change = self
             .breaker
-            .record(&self.settings, held.permit, outcome, &|| self.traits, now, rng);
+            .record(&self.settings, held.permit, outcome, &|| self.traits, now);
         // In an outage a late success is a sign of life, and brings the next probe forward.
         if late && self.counts_probes && change.is_none_or(|change| change.cause != BreakerCause::Invited) {
             assert!(change.is_none(), "a late result decides nothing: {change:?}");
@@ -197,8 +190,8 @@ impl Watched {
         self.check(now);
     }
 
-    pub fn tick(&mut self, now: Moment, rng: &mut Prng, trace: &mut Trace) {
-        let change = self.breaker.tick(&self.settings, now, rng);
+    pub fn tick(&mut self, now: Moment, trace: &mut Trace) {
+        let change = self.breaker.tick(&self.settings, now);
         self.changed(change, now, trace);
         self.check(now);
         if self.state == BreakerState::HalfOpen {

@@ -182,9 +182,7 @@ impl Admission {
             let address = self.service_address().await;
             facts.controller = Some(address.ok_or("with this dnsPolicy a pod needs the cluster IP of the controller's Service, which cannot be read now")?);
         }
-        let operations = self
-            .injector
-            .patch_with(&pod, namespace, files, &limits, &facts)?;
+        let operations = self.injector.patch(&pod, namespace, files, &limits, &facts)?;
         let what = "cannot write the patch";
         let patch = serde_json::from_value(operations.into()).context(what)?;
         AdmissionResponse::from(request).with_patch(patch).context(what)

@@ -50,7 +50,8 @@ pub(super) fn certificates(text: &str) -> Result<Vec<String>> {
         let config = pem::EncodeConfig::new().set_line_ending(pem::LineEnding::LF);
         Ok(pem::encode_config(&pem::Pem::new("CERTIFICATE", &*der), config))
     };
-    let all: Vec<String> = CertificateDer::pem_slice_iter(text.trim_start_matches('\u{feff}').as_bytes())
+    let text = bellwether_core::text::lossy(text.as_bytes());
+    let all: Vec<String> = CertificateDer::pem_slice_iter(text.as_bytes())
         .map(written)
         .collect::<Result<_>>()?;
     Some(all)

@@ -8,6 +8,7 @@ use super::database::World;
 use super::server::Server;
 use super::shell::greeting;
 use super::{Breach, CATALOG, Flaw, Prng};
+use crate::pool::Affinity;
 use crate::{Backend, Conditions, Demand, Grant, Offer, Pool, Role, Session, Step, Wish};
 
 const SESSION: u64 = 0;
@@ -72,7 +73,12 @@ impl Shared {
         let kind = backend.can_be_shared().then_some(0);
         assert!(
             self.0
-                .give(session, (server, backend), kind, Duration::ZERO)
+                .give(
+                    session,
+                    (server, backend),
+                    (kind, Affinity::default()),
+                    Duration::ZERO
+                )
                 .is_none()
         );
     }

@@ -11,6 +11,7 @@ use super::rival::demand;
 use super::server::{Server, take_message};
 use super::shell::greeting;
 use super::{Prng, show};
+use crate::pool::Affinity;
 use crate::{Backend, Catalog, Conditions, Grant, Offer, Pool, Role, Session, Step, Wish};
 
 const CLIENTS: usize = 4;
@@ -110,8 +111,13 @@ impl Client {
         );
         let kind = backend.can_be_shared().then_some(0);
         assert!(
-            pool.give(self.id, (server, backend), kind, Duration::ZERO)
-                .is_none()
+            pool.give(
+                self.id,
+                (server, backend),
+                (kind, Affinity::default()),
+                Duration::ZERO
+            )
+            .is_none()
         );
     }
 

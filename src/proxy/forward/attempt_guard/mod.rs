@@ -36,7 +36,7 @@ use bellwether_message::grpc;
 use bellwether_message::pushback::{Pushback, pushback};
 use bellwether_message::reply::REJECTED;
 use bellwether_net::SocketAddress;
-use bellwether_snapshot::FailureWhen;
+use bellwether_snapshot::{FailureWhen, Route};
 use bellwether_telemetry::{AttemptEnd, OutcomeLabel, UpstreamFailure, WorkerId};
 
 pub(crate) const GRPC_UNAVAILABLE: u8 = 14;
@@ -206,13 +206,7 @@ impl AttemptGuard {
     }
 
     /// Records the response head.
-    pub(crate) fn answered(
-        &mut self,
-        status: StatusCode,
-        headers: &Headers,
-        when: &FailureWhen,
-        now: Moment,
-    ) {
+    pub(crate) fn answered(&mut self, status: StatusCode, headers: &Headers, route: &Route, now: Moment) {
         if !self.is_sent {
             // The endpoint did not have to respond yet.
             self.asked = now;
@@ -225,7 +219,8 @@ impl AttemptGuard {
         state.load.heard(now);
         self.watch.answered(&state.load);
         self.code = status.as_u16();
-        self.written = when.written();
+        self.written = route.written;
+        let when = &route.failure_when;
         let outcome = when.of_status(status, None);
         if outcome == AttemptOutcome::Success && !headers.has(HeaderFlags::GRPC) {
             // A head is a sign of life, however long its body takes.
@@ -571,9 +566,8 @@ impl AttemptGuard {
             _ => self.outcome(),
         };
         let attempted = self.attempted(outcome, now);
-        let mut rng = self.worker.rng.borrow_mut();
         self.cluster
-            .judged(self.index, guard, permit, attempted, self.event_cx(now), &mut rng);
+            .judged(self.index, guard, permit, attempted, self.event_cx(now));
     }
 
     /// Ends the attempt without a response.

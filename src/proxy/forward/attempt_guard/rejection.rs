@@ -73,10 +73,7 @@ impl AttemptGuard {
 
     /// The outcome of a response that tests an ejected endpoint and is no failure.
     pub(super) fn outcome_of_trial(&self) -> Option<AttemptOutcome> {
-        let pattern = self.pattern.filter(|_| self.is_probe() && self.is_no_failure())?;
-        Some(
-            self.cluster
-                .outcome_of_trial(self.index, pattern, self.rejection()),
-        )
+        let is_trial = self.pattern.is_some() && self.is_probe() && self.is_no_failure();
+        is_trial.then(|| self.cluster.outcome_of_trial(self.index, self.rejection()))
     }
 }

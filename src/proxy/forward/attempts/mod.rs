@@ -289,7 +289,7 @@ impl<'a> Forwarding<'a> {
             budget.offer(cx.worker.tools.wheel.recent());
         }
         self.decide_repetition(cx);
-        self.retries.set_written(self.request.route.written());
+        self.retries.set_written(self.request.route.written);
         if cx.is_probe() {
             self.retries.set_probe();
         }
@@ -375,13 +375,13 @@ impl<'a> Forwarding<'a> {
                     LastResult::Answer(response, _) => response.rest.attempt.hand_over_seat(same),
                     LastResult::None | LastResult::Failure(_) => None,
                 };
-                let same = self.cluster.again_with(same, &ask, held).ok_or(NoPick::AtLimit)?;
+                let same = self.cluster.again(same, &ask, held).ok_or(NoPick::AtLimit)?;
                 Ok((same, Freshness::Fresh))
             }
             None => {
-                let picked =
-                    self.cluster
-                        .pick_for(cx.operation(), &ask, now, &mut cx.worker.rng.borrow_mut())?;
+                let picked = self
+                    .cluster
+                    .pick(cx.operation(), &ask, now, &mut cx.worker.rng.borrow_mut())?;
                 Ok((picked, Freshness::Any))
             }
         });

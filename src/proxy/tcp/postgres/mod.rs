@@ -246,7 +246,7 @@ impl ConnectionCx {
     fn catalog(&self, cluster: &Cluster) -> Arc<SharedCatalog> {
         let database = self.login.as_deref().map_or("", |[_, database]| database);
         let pinning = (self.listener.postgres_of(&self.tcp)).map(|postgres| &postgres.pinning_extensions);
-        cluster.catalog_for(database, pinning, self.worker.tools.wheel.recent())
+        cluster.catalog(database, pinning, self.worker.tools.wheel.recent())
     }
 
     fn written_password(&self) -> Option<Password> {

@@ -259,7 +259,12 @@ impl Driver {
             request_class: RequestClass::Lasting,
             guard: self.cx.guard(cluster),
         };
-        cluster.pick(&ask, worker.tools.wheel.recent(), &mut worker.rng.borrow_mut())
+        cluster.pick(
+            Operation::Read,
+            &ask,
+            worker.tools.wheel.recent(),
+            &mut worker.rng.borrow_mut(),
+        )
     }
 
     pub(super) async fn connect_to_any(

@@ -145,9 +145,9 @@ impl Conf {
 
 /// Addresses of a name in a hosts file, in the order of the file.
 pub(super) fn in_hosts(text: &[u8], name: &str) -> Vec<IpAddr> {
-    let text = String::from_utf8_lossy(text);
+    let text = bellwether_core::text::lossy(text);
     let mut found = Vec::new();
-    for line in text.trim_start_matches('\u{feff}').lines() {
+    for line in text.lines() {
         let line = line.split('#').next().unwrap_or("");
         let mut words = line.split_whitespace();
         let Some(Ok(address)) = words.next().map(str::parse) else {

@@ -50,6 +50,7 @@ pub struct NamespaceWatch {
     /// True if each pod is read, to learn about its sidecar.
     pub reads_pods: bool,
     /// Cluster that shares its watch with no other, because it comes and goes, which would restart a shared one.
+    /// Only the comparison of settings reads it.
     pub only_for: Option<Arc<str>>,
 }
 

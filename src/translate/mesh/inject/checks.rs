@@ -217,11 +217,7 @@ fn warnings(pod: &Value, membership: &Membership) -> Vec<String> {
 ///
 /// # Errors
 /// Why it is refused.
-pub fn check_namespace(namespace: &Value, old: &Value, controller: &str) -> Result<Vec<String>, String> {
-    check_namespace_for(Capture::InPod, namespace, old, controller)
-}
-
-pub(super) fn check_namespace_for(
+pub(super) fn check_namespace(
     capture: Capture,
     namespace: &Value,
     old: &Value,

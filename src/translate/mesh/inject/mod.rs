@@ -81,7 +81,7 @@ impl Injector {
         self.capture = Capture::ByNode;
     }
 
-    /// As [`checks::check_namespace`], for the pods of this injector.
+    /// Checks a namespace for the pods of this injector. `controller` is the namespace of the controller.
     ///
     /// # Errors
     /// Why it is refused.
@@ -91,7 +91,7 @@ impl Injector {
         old: &Value,
         controller: &str,
     ) -> Result<Vec<String>, String> {
-        checks::check_namespace_for(self.capture, namespace, old, controller)
+        checks::check_namespace(self.capture, namespace, old, controller)
     }
 
     /// The operations of a JSON patch for a new pod that has the label, or whose namespace has it. `limits` are the entries of
@@ -100,20 +100,6 @@ impl Injector {
     /// # Errors
     /// Why the pod is refused.
     pub fn patch(
-        &self,
-        pod: &Value,
-        namespace: &str,
-        files: &SidecarFiles,
-        limits: &[Value],
-    ) -> Result<Vec<Value>, String> {
-        self.patch_with(pod, namespace, files, limits, &PodFacts::default())
-    }
-
-    /// As [`Self::patch`].
-    ///
-    /// # Errors
-    /// Why the pod is refused.
-    pub fn patch_with(
         &self,
         pod: &Value,
         namespace: &str,

@@ -35,18 +35,7 @@ pub(crate) fn translate(is_too_large: bool, scope: &mut Scope<'_, '_>) -> Part {
     let access = policy::of_namespace(scope);
     let name = format!("allow:*.{namespace}");
     for list in &access.lists {
-        let set = match access.is_decided_by(list.policy) {
-            true => name.clone(),
-            false => format!("{name}/policy:{}", list.policy.name().name),
-        };
-        for (matched, callers) in &list.rules {
-            part.rules.push(Rule::new(
-                set.clone(),
-                Target::AllHttp,
-                Some(matched),
-                callers.clone(),
-            ));
-        }
+        rules::add_list(&mut part, &name, &Target::AllHttp, list, &access);
     }
     let mut restricting = access.restricting();
     restricting.extend(access.lists.iter().map(|list| list.policy));

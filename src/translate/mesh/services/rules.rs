@@ -15,7 +15,7 @@ use crate::backend::Scope;
 use crate::mesh::unprotected::{self, Covered};
 use crate::objects::Object;
 use crate::output::budget::Cost;
-use crate::policy::access::Callers;
+use crate::policy::access::{Access, Callers, RuleList};
 use crate::route::share::{Match, Rank};
 use crate::yaml::{Keys, keys, line, scalar};
 use crate::{api, policy};
@@ -96,6 +96,25 @@ pub(super) fn close(rules: &mut Vec<Rule>) {
     }
 }
 
+/// Adds the `rules` of one policy. They join the set `name` if `access` has its `allow` from the same policy, and otherwise
+/// form a set of their own.
+pub(super) fn add_list(
+    part: &mut Part,
+    name: &str,
+    target: &Target,
+    list: &RuleList<'_>,
+    access: &Access<'_>,
+) {
+    let set = match access.is_decided_by(list.policy) {
+        true => name.to_owned(),
+        false => format!("{name}/policy:{}", list.policy.name().name),
+    };
+    for (matched, callers) in &list.rules {
+        let rule = Rule::new(set.clone(), target.clone(), Some(matched), callers.clone());
+        part.rules.push(rule);
+    }
+}
+
 /// Adds those for a port of the Service that `scope` is for.
 pub(super) fn add_port(
     part: &mut Part,
@@ -112,18 +131,7 @@ pub(super) fn add_port(
             continue;
         }
         restricting.push(list.policy);
-        let set = match access.is_decided_by(list.policy) {
-            true => name.clone(),
-            false => format!("{name}/policy:{}", list.policy.name().name),
-        };
-        for (matched, callers) in &list.rules {
-            part.rules.push(Rule::new(
-                set.clone(),
-                target.clone(),
-                Some(matched),
-                callers.clone(),
-            ));
-        }
+        add_list(part, &name, &target, list, &access);
     }
     report_unprotected(&restricting, service, port, scope);
     part.ports.push(ServedPort::new(port, access.allow.is_some()));

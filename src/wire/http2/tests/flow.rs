@@ -125,7 +125,7 @@ fn paused_downloads_take_neither_the_connection_nor_the_budget() {
         let (alone, mut paused) = (timed().await, Vec::new());
         for _ in 0..90 {
             let mut exchange =
-                Http2Exchange::start(&connection, get(Method::GET, "/"), empty(), false).unwrap();
+                Http2Exchange::start(connection.clone(), get(Method::GET, "/"), empty(), false).unwrap();
             last(&mut exchange).await.unwrap();
             paused.push(exchange);
         }
@@ -164,7 +164,8 @@ fn a_silent_connection_is_avoided_until_it_is_heard_and_a_slow_request_is_no_sil
             let (mut connection, is_cut) = distant(&tools, None).await;
             sleep(secs(9)).await;
             is_cut.set(is_lost);
-            let _slow = Http2Exchange::start(&connection, get(Method::DELETE, "/"), empty(), false).unwrap();
+            let _slow =
+                Http2Exchange::start(connection.clone(), get(Method::DELETE, "/"), empty(), false).unwrap();
             sleep(secs(4)).await;
             assert_eq!(connection.has_room(), !is_lost);
             is_cut.set(false);
@@ -180,7 +181,7 @@ fn only_regular_pings_end_a_lost_connection_whose_streams_wait() {
         run(|tools| async move {
             let (connection, is_cut) = distant(&tools, keepalive).await;
             let mut watch =
-                Http2Exchange::start(&connection, get(Method::DELETE, "/"), empty(), false).unwrap();
+                Http2Exchange::start(connection.clone(), get(Method::DELETE, "/"), empty(), false).unwrap();
             assert!(tokio::time::timeout(secs(100), last(&mut watch)).await.is_err());
             is_cut.set(true);
             let ended = tokio::time::timeout(secs(16), last(&mut watch)).await;

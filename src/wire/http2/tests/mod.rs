@@ -96,7 +96,7 @@ async fn ask(
     method: Method,
     body: AnyBody,
 ) -> Result<(StatusCode, HeaderMap, Bytes), ExchangeError> {
-    let mut exchange = Http2Exchange::start(connection, get(method, "/"), body, false)?;
+    let mut exchange = Http2Exchange::start(connection.clone(), get(method, "/"), body, false)?;
     let head = last(&mut exchange).await?;
     let content = collect(&mut Content(&mut exchange))
         .await
@@ -116,7 +116,8 @@ fn echo() -> Rc<impl Service> {
 fn content_and_trailers_go_both_ways_at_once() {
     run(|tools| async move {
         let served = serve(&tools, &echo());
-        let connection = client::handshake(served.raw.io, client::Windows::USUAL)
+        let connection = client::Http2Client::new(&tools, None)
+            .handshake(served.raw.io)
             .await
             .unwrap();
         let steps = (0..200).flat_map(|at| {
@@ -157,7 +158,8 @@ fn answers_without_content_have_none() {
             reply
         });
         let served = serve(&tools, &answers);
-        let connection = client::handshake(served.raw.io, client::Windows::USUAL)
+        let connection = client::Http2Client::new(&tools, None)
+            .handshake(served.raw.io)
             .await
             .unwrap();
         let (_, headers, content) = ask(&connection, Method::HEAD, empty()).await.unwrap();
@@ -331,7 +333,8 @@ impl http_body::Body for ActiveBreaker {
 fn a_connection_that_is_used_now_and_then_is_kept_and_an_idle_one_is_not() {
     run(|tools| async move {
         let served = serve(&tools, &echo());
-        let connection = client::handshake(served.raw.io, client::Windows::USUAL)
+        let connection = client::Http2Client::new(&tools, None)
+            .handshake(served.raw.io)
             .await
             .unwrap();
         for _ in 0..10 {
@@ -362,7 +365,8 @@ fn content_waits_for_a_slow_service() {
             }
         });
         let served = serve(&tools, &lazy);
-        let connection = client::handshake(served.raw.io, client::Windows::USUAL)
+        let connection = client::Http2Client::new(&tools, None)
+            .handshake(served.raw.io)
             .await
             .unwrap();
         let steps = (0..10).map(|_| Step::Data("abc".into()));
@@ -376,7 +380,8 @@ fn content_waits_for_a_slow_service() {
 fn a_refused_answer_to_head_has_no_content() {
     run(|tools| async move {
         let served = serve(&tools, &echo());
-        let connection = client::handshake(served.raw.io, client::Windows::USUAL)
+        let connection = client::Http2Client::new(&tools, None)
+            .handshake(served.raw.io)
             .await
             .unwrap();
         for (method, content) in [(Method::HEAD, &b""[..]), (Method::GET, b"too_many_headers")] {
@@ -385,7 +390,7 @@ fn a_refused_answer_to_head_has_no_content() {
                 let name = http::HeaderName::try_from(format!("x-{number}")).unwrap();
                 request.headers_mut().insert(name, HeaderValue::from_static("1"));
             }
-            let mut exchange = Http2Exchange::start(&connection, request, empty(), false).unwrap();
+            let mut exchange = Http2Exchange::start(connection.clone(), request, empty(), false).unwrap();
             assert_eq!(last(&mut exchange).await.unwrap().status().as_u16(), 431);
             assert_eq!(collect(&mut Content(&mut exchange)).await.unwrap(), content);
         }
@@ -775,10 +780,12 @@ fn a_client_that_takes_goaway_is_served_to_the_end() {
             }
         });
         let served = serve(&tools, &slow);
-        let mut connection = client::handshake(served.raw.io, client::Windows::USUAL)
+        let mut connection = client::Http2Client::new(&tools, None)
+            .handshake(served.raw.io)
             .await
             .unwrap();
-        let mut exchange = Http2Exchange::start(&connection, get(Method::GET, "/"), empty(), false).unwrap();
+        let mut exchange =
+            Http2Exchange::start(connection.clone(), get(Method::GET, "/"), empty(), false).unwrap();
         last(&mut exchange).await.unwrap();
         assert!(connection.has_room());
         served.drain.begin();
@@ -798,14 +805,15 @@ fn streams_beyond_the_peers_limit_are_not_started() {
     run(|tools| async move {
         let hanging = service(|_: Inbound| pending());
         let served = serve(&tools, &hanging);
-        let mut connection = client::handshake(served.raw.io, client::Windows::USUAL)
+        let mut connection = client::Http2Client::new(&tools, None)
+            .handshake(served.raw.io)
             .await
             .unwrap();
         sleep(secs(1)).await;
         let mut exchanges = Vec::new();
         while connection.has_room() {
             let mut exchange =
-                Http2Exchange::start(&connection, get(Method::GET, "/"), empty(), false).unwrap();
+                Http2Exchange::start(connection.clone(), get(Method::GET, "/"), empty(), false).unwrap();
             poll_fn(|cx| {
                 assert!(exchange.poll_answer(cx).is_pending());
                 std::task::Poll::Ready(())
@@ -829,16 +837,19 @@ fn a_connection_on_which_nothing_is_heard_is_used_no_more() {
             text(200, "x")
         });
         let served = serve(&tools, &odd);
-        let mut connection = client::handshake(served.raw.io, client::Windows::USUAL)
+        let mut connection = client::Http2Client::new(&tools, None)
+            .handshake(served.raw.io)
             .await
             .unwrap();
         // One slow request among others says nothing.
-        let mut slow = Http2Exchange::start(&connection, get(Method::PUT, "/"), empty(), false).unwrap();
+        let mut slow =
+            Http2Exchange::start(connection.clone(), get(Method::PUT, "/"), empty(), false).unwrap();
         assert!(tokio::time::timeout(secs(1), last(&mut slow)).await.is_err());
         ask(&connection, Method::GET, empty()).await.unwrap();
         slow.time_out();
         assert!(connection.has_room());
-        let mut slow = Http2Exchange::start(&connection, get(Method::PUT, "/"), empty(), false).unwrap();
+        let mut slow =
+            Http2Exchange::start(connection.clone(), get(Method::PUT, "/"), empty(), false).unwrap();
         assert!(tokio::time::timeout(secs(1), last(&mut slow)).await.is_err());
         slow.time_out();
         assert!(!connection.has_room() && connection.is_closed());
@@ -847,7 +858,7 @@ fn a_connection_on_which_nothing_is_heard_is_used_no_more() {
 
 #[test]
 fn an_answer_that_is_reset_is_whole_only_by_its_length() {
-    run(|_| async move {
+    run(|tools| async move {
         for (length, whole) in [(None, false), (Some("100"), false), (Some("4"), true)] {
             let (near, far) = memory::pair(64 * 1024);
             tokio::task::spawn_local(async move {
@@ -866,7 +877,10 @@ fn an_answer_that_is_reset_is_whole_only_by_its_length() {
                 stream.send_reset(Reason::NO_ERROR);
                 driving.await.unwrap();
             });
-            let connection = client::handshake(near, client::Windows::USUAL).await.unwrap();
+            let connection = client::Http2Client::new(&tools, None)
+                .handshake(near)
+                .await
+                .unwrap();
             let read = ask(&connection, Method::GET, empty()).await;
             assert_eq!(read.is_ok(), whole, "{length:?}");
         }
@@ -877,11 +891,13 @@ fn an_answer_that_is_reset_is_whole_only_by_its_length() {
 fn a_failing_upload_is_the_requests_fault() {
     run(|tools| async move {
         let served = serve(&tools, &echo());
-        let mut connection = client::handshake(served.raw.io, client::Windows::USUAL)
+        let mut connection = client::Http2Client::new(&tools, None)
+            .handshake(served.raw.io)
             .await
             .unwrap();
         let body = Script::new(&tools, [Step::Fail(BodyError::Truncated)]).boxed();
-        let mut exchange = Http2Exchange::start(&connection, get(Method::POST, "/"), body, false).unwrap();
+        let mut exchange =
+            Http2Exchange::start(connection.clone(), get(Method::POST, "/"), body, false).unwrap();
         assert!(matches!(
             last(&mut exchange).await,
             Err(ExchangeError::Request(BodyError::Truncated))

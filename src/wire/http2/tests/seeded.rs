@@ -93,8 +93,12 @@ impl Plan {
         sleep(self.start).await;
         let asking = async {
             let body = self.request.body(&tools, self.ending == Ending::RequestFails);
-            let mut exchange =
-                Http2Exchange::start(&connection, get(Method::POST, &format!("/{index}")), body, false)?;
+            let mut exchange = Http2Exchange::start(
+                connection.clone(),
+                get(Method::POST, &format!("/{index}")),
+                body,
+                false,
+            )?;
             last(&mut exchange).await?;
             sleep(self.response.pause).await;
             let content = collect(&mut Content(&mut exchange)).await;

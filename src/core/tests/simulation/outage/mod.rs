@@ -386,7 +386,7 @@ fn streams_that_are_ended_because_they_are_quiet_open_no_breaker() {
         for ended in 1..=30 {
             let now = Moment::ZERO.plus(Duration::from_millis(ended * 200));
             if let Ok(permit) = breaker.admit(&settings, &Traits::default, now, &mut rng).verdict {
-                breaker.record(&settings, permit, outcome, &Traits::default, now, &mut rng);
+                breaker.record(&settings, permit, outcome, &Traits::default, now);
             }
         }
         assert_eq!(breaker.state() == BreakerState::Open, opens, "{verdict:?}");

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bellwether_core::Moment;
+use bellwether_core::operation::OperationId;
 use bellwether_core::overload::{Admission, AttemptEnd, Protection, Sent, Source};
-use bellwether_core::pages::Page;
 
 fn at(millis: u64) -> Moment {
     Moment::from_nanos(millis * 1_000_000)
@@ -17,7 +17,7 @@ fn millis_of(sent: Sent) -> u64 {
 #[test]
 fn probes_go_by_the_clock_and_the_first_response_ends_the_draining() {
     let protection = Protection::default();
-    let source = Source::new(Page::of("GET", "/", None), 1);
+    let source = Source::new(OperationId::of("GET", "/", None), 1);
     let end = |sent: Sent, slot, end, millis| {
         let waited: Duration = at(millis).since(sent.at());
         protection.record((sent, source), slot, (end, waited), (1, || 0), at(millis));
@@ -58,7 +58,7 @@ fn probes_go_by_the_clock_and_the_first_response_ends_the_draining() {
 fn connections_are_closed_once_an_abandoned_request_is_overtaken_unless_the_service_is_busy() {
     for (is_overtaken, others, closes) in [(true, 20, true), (false, 20, false), (true, 2000, false)] {
         let protection = Protection::default();
-        let source = Source::new(Page::of("GET", "/", None), 1);
+        let source = Source::new(OperationId::of("GET", "/", None), 1);
         let end = |sent: Sent, end, millis| {
             let waited = at(millis).since(sent.at());
             protection.record((sent, source), None, (end, waited), (1, || 0), at(millis));
@@ -80,7 +80,7 @@ fn a_queue_is_reported_only_while_responses_keep_getting_slower() {
     // Four workers need 200 ms for a request. From second 10 on, requests come twice as fast as that, or take 3 s without a queue.
     for is_queue in [true, false] {
         let protection = Protection::default();
-        let source = Source::new(Page::of("GET", "/", None), 1);
+        let source = Source::new(OperationId::of("GET", "/", None), 1);
         let mut now = 0;
         for number in 0..600_u64 {
             now = 50 * number + 4000;
@@ -109,7 +109,7 @@ fn the_workers_are_estimated_after_more_traffic_and_after_a_slowdown() {
         (16, (40, 100), (40, 800)),
     ] {
         let protection = Protection::default();
-        let source = Source::new(Page::of("GET", "/", None), 1);
+        let source = Source::new(OperationId::of("GET", "/", None), 1);
         let (mut ends, mut arrival) = (Vec::<u64>::new(), 0);
         while arrival < 20_000 {
             let (interval, work) = if arrival < 10_000 { before } else { after };

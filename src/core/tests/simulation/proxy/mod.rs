@@ -853,12 +853,12 @@ impl Sim {
         self.score = self.score.after(&self.signs);
         let (now, mut rng) = (self.now, self.rng.split());
         if let Some(breaker) = &mut self.proxy.breaker {
-            breaker.tick(now, &mut rng, self.trace.get_mut());
+            breaker.tick(now, self.trace.get_mut());
         }
         for index in 0..self.proxy.endpoints.len() {
             if let Some(breaker) = &self.proxy.endpoints[index].breaker {
                 let trace = &mut self.trace.borrow_mut();
-                breaker.borrow_mut().tick(now, &mut rng, trace);
+                breaker.borrow_mut().tick(now, trace);
             }
             self.sync_breaker(index);
             self.listen(index);
@@ -1010,7 +1010,7 @@ impl Sim {
         let Some(checks) = &mut self.proxy.endpoints[index].checks else {
             return;
         };
-        checks.apply(&settings, result, others);
+        checks.apply(&settings, result);
         let used =
             checks.verdict().is_used() || (others == Others::None && !self.settings.has(Rule::LastOneGoes));
         let pause = checks.pause(&settings, &mut self.rng);

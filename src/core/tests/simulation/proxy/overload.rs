@@ -96,7 +96,7 @@ impl Sim {
         let now = self.now;
         loop {
             let Overload { queue, shares, .. } = &mut self.proxy.overload;
-            let Some((spot, &(id, flow))) = queue.next_by(now, |_| {}, |(_, flow)| shares.rank(*flow)) else {
+            let Some((spot, &(id, flow))) = queue.next(now, |_| {}, |(_, flow)| shares.rank(*flow)) else {
                 return;
             };
             let mut request = self.take(id).expect("a request leaves the queue when it ends");

@@ -68,7 +68,7 @@ impl Sim {
         };
         let Some(evidence) =
             self.responses(server)
-                .record_weighted(pattern, rejection, self.beside(server), &settings, now)
+                .record(pattern, rejection, self.beside(server), &settings, now)
         else {
             return;
         };

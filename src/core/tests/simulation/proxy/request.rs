@@ -575,13 +575,7 @@ impl Sim {
             );
         }
         if let (Some(held), Some(breaker)) = (request.permit.take(), &mut self.proxy.breaker) {
-            breaker.record(
-                held,
-                AttemptOutcome::Success,
-                self.now,
-                &mut self.rng,
-                self.trace.get_mut(),
-            );
+            breaker.record(held, AttemptOutcome::Success, self.now, self.trace.get_mut());
         }
     }
 
@@ -948,7 +942,7 @@ impl Sim {
             } else {
                 let is_error = how == "status" && request.status != 503 && self.settings.has(Rule::OneCaller);
                 breaker.traits = traits(&request.order, &self.settings).with_error_response(is_error);
-                breaker.record(held, outcome, self.now, &mut self.rng, self.trace.get_mut());
+                breaker.record(held, outcome, self.now, self.trace.get_mut());
             }
         }
         self.mind_the_gentle(&request, how);
@@ -1008,7 +1002,7 @@ impl Sim {
         if let (Some(held), Some(watched)) = (breaker, &endpoint.breaker) {
             let mut watched = watched.borrow_mut();
             match outcome {
-                Some(outcome) => watched.record(held, outcome, now, &mut self.rng, self.trace.get_mut()),
+                Some(outcome) => watched.record(held, outcome, now, self.trace.get_mut()),
                 None => watched.drop(held, now),
             }
         }

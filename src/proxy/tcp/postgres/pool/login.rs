@@ -371,7 +371,7 @@ impl ConnectionCx {
     ) -> Result<(Server, Bytes), Refusal> {
         let (wheel, wait) = (
             self.worker.tools.wheel.clone(),
-            self.pool_settings().unwrap_or_default().wait,
+            self.pool_settings().map_or(Duration::ZERO, |pool| pool.wait),
         );
         let mut place = self.place_at(&found, caller.startup);
         // A full pool keeps its connections, whose caches and plans are warm. The login closes one only if the server has no other room.

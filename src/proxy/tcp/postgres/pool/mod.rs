@@ -233,8 +233,8 @@ enum Unopened {
 }
 
 impl ConnectionCx {
-    pub(super) fn pool_settings(&self) -> Option<PoolSettings> {
-        self.listener.postgres_of(&self.tcp)?.pool
+    pub(super) fn pool_settings(&self) -> Option<&PoolSettings> {
+        self.listener.postgres_of(&self.tcp)?.pool.as_ref()
     }
 
     /// Waits for a primary like any connection, but opens none.

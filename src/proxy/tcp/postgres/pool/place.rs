@@ -71,7 +71,7 @@ impl Place {
         });
         let grant = match self.state {
             State::Away => self.pool.state.lock().ask(wish, time(since), task.waker()),
-            State::Waiting => self.pool.state.lock().fetch_for(wish),
+            State::Waiting => self.pool.state.lock().fetch(wish),
             State::Counted | State::Outside => return Poll::Ready(PostgresLoan::Opened),
         };
         self.state = if grant.is_some() {
@@ -256,7 +256,7 @@ impl Place {
             self.pool.outside.fetch_sub(1, Relaxed);
             pool.admit();
         }
-        let surplus = pool.give_with(self.id, pooled, (kind, affinity), time(now));
+        let surplus = pool.give(self.id, pooled, (kind, affinity), time(now));
         let is_kept = was_outside && !pool.is_capped();
         drop(pool);
         match surplus {

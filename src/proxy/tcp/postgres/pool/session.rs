@@ -91,7 +91,7 @@ impl Pooling {
             pools,
             era,
             definitions: 0,
-            wait: cx.pool_settings().unwrap_or_default().wait,
+            wait: cx.pool_settings().map_or(Duration::ZERO, |pool| pool.wait),
             waits_since: None,
             unreachable_since: None,
             bond: None,

@@ -63,7 +63,7 @@ const NOT_SIMPLE: Report = Report::fixed(
 
 impl ConnectionCx {
     fn console_roles(&self) -> &[String] {
-        (self.listener.postgres_of(&self.tcp)).map_or(&[], |postgres| &postgres.pool_controls.console)
+        self.pool_settings().map_or(&[], |pool| &pool.console)
     }
 
     /// Without roles for the console, `pgbouncer` is a database like any other.

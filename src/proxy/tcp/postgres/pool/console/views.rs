@@ -344,8 +344,8 @@ impl<'a> Views<'a> {
             .statistics
             .of_listener(&self.cx.listener.name)
             .into_keys();
-        used.chain(self.postgres.pool_controls.databases.keys().cloned())
-            .collect()
+        let configured = self.postgres.pool.iter().flat_map(|pool| pool.databases.keys());
+        used.chain(configured.cloned()).collect()
     }
 
     fn show_databases(&self) -> Table {
@@ -426,18 +426,18 @@ impl<'a> Views<'a> {
     }
 
     fn show_config(&self) -> Option<Table> {
-        let (pool, controls) = (self.postgres.pool?, &self.postgres.pool_controls);
+        let pool = self.postgres.pool.as_ref()?;
         let rows = [
             row!["client_idle_timeout", seconds(self.cx.tcp.idle_timeout)],
             row!["default_pool_size", pool.size],
             row!["max_client_conn", self.cx.listener.max_connections.unwrap_or(0)],
             row!["max_user_connections", 0],
-            row!["min_pool_size", controls.min_size],
+            row!["min_pool_size", pool.min_size],
             row!["pool_mode", MODE],
             row!["query_wait_timeout", pool.wait.as_secs_f64()],
-            row!["server_idle_timeout", seconds(controls.idle_timeout)],
-            row!["server_lifetime", seconds(controls.lifetime)],
-            row!["stats_users", controls.console.join(",")],
+            row!["server_idle_timeout", seconds(pool.idle_timeout)],
+            row!["server_lifetime", seconds(pool.lifetime)],
+            row!["stats_users", pool.console.join(",")],
         ];
         let rows = rows.map(|row| [row, row!["", "no"]].concat());
         Some(Table::new(&[("key value default changeable", Text)], rows))

@@ -2,7 +2,9 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use bellwether_headers::Headers;
+use http::HeaderName;
+
+use crate::AnyHeaders;
 
 const WEEKDAYS: [&str; 7] = [
     "Monday",
@@ -15,7 +17,7 @@ const WEEKDAYS: [&str; 7] = [
 ];
 
 /// The time since 1970 in a header, or none unless it has exactly one line with a valid date.
-pub(crate) fn in_header(headers: &Headers, name: &str) -> Option<Duration> {
+pub fn in_header(headers: &impl AnyHeaders, name: HeaderName) -> Option<Duration> {
     let mut lines = headers.get_all(name);
     let first = lines.next()?;
     lines
