@@ -1,30 +1,30 @@
 //! The command line: one subcommand per file.
 
 mod cache;
-pub mod capture;
+mod capture;
 pub mod check;
-pub mod client;
-pub mod config;
-pub mod copies;
-pub mod demo;
-pub mod drain;
+mod client;
+mod config;
+mod copies;
+mod demo;
+mod drain;
 mod drain_wait;
-pub mod events;
+mod events;
 mod examples;
-pub mod explain;
-pub mod fleet;
-pub mod leader;
-pub mod loglevel;
-pub mod orders;
-pub mod reload;
-pub mod run;
+mod explain;
+mod fleet;
+mod leader;
+mod loglevel;
+mod orders;
+mod reload;
+mod run;
 pub mod schema;
 mod sessions;
-pub mod status;
-pub mod stores;
+mod status;
+mod stores;
 mod tap;
-pub mod transaction;
-pub mod wait;
+mod transaction;
+mod wait;
 
 use std::process::ExitCode;
 

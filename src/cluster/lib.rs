@@ -12,7 +12,7 @@ pub mod drill;
 pub mod endpoint;
 mod endpoint_breakers;
 pub mod exchange;
-pub mod gate;
+mod gate;
 pub mod group;
 pub mod health;
 pub mod heartbeat;

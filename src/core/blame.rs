@@ -317,7 +317,7 @@ pub const fn reported(reason: Reason, was_refusing: bool) -> Ending {
 /// Time after which an attempt without a response is overdue, where other endpoints take `usual`. Pauses of a garbage
 /// collector or a scheduler are shorter.
 #[must_use]
-pub fn patience(usual: Option<Duration>) -> Duration {
+pub(crate) fn patience(usual: Option<Duration>) -> Duration {
     usual.map_or(LEAST_PATIENCE, |usual| {
         usual.saturating_mul(5).max(LEAST_PATIENCE)
     })

@@ -45,7 +45,7 @@ pub mod hash;
 pub mod health;
 pub mod heartbeat;
 pub mod hedge;
-pub mod histogram;
+mod histogram;
 pub mod idle;
 pub mod last_response;
 pub mod limit;

@@ -11,7 +11,7 @@ pub mod cors;
 pub mod deadline;
 pub mod direct_response;
 pub mod edits;
-pub mod escape;
+mod escape;
 pub mod etag;
 pub mod fail;
 pub mod forwarded;

@@ -47,7 +47,7 @@ use std::sync::Arc;
 pub use buffer::buffered_on_disk;
 pub use forward::body::Body;
 pub(crate) use listen::frontend::Frontend;
-pub use request::permit;
+use request::permit;
 pub use transaction::resume as resume_transaction;
 pub use worker::Worker;
 

@@ -16,7 +16,7 @@ use crate::{Action, FallbackTo, Route, Target, allow};
 use bellwether_config::check::empty_condition;
 use bellwether_config::cluster::Cluster;
 use bellwether_config::edge::{Compression, Cors, StatusOr};
-use bellwether_config::policy::{Fallback, PageClients, Policy};
+use bellwether_config::policy::{Fallback, Policy};
 use bellwether_config::units::is_token;
 use bellwether_config::{Advice, Many, Sp, advice, route as written};
 use bellwether_message::compression::{CompressionRules, DEFAULT_TYPES, is_message_stream};
@@ -79,8 +79,6 @@ impl EdgeRules {
 pub struct ErrorPage {
     /// Statuses that get the page.
     pub statuses: Box<[RangeInclusive<u16>]>,
-    /// True if not only browsers get the page.
-    pub is_for_all: bool,
 }
 
 /// Edge settings of a route whose other fields are compiled; none if it has none.
@@ -336,10 +334,7 @@ fn error_page(written: &Fallback) -> Option<ErrorPage> {
             StatusOr::Word(_) => None,
         })
         .collect();
-    (!statuses.is_empty()).then(|| ErrorPage {
-        statuses,
-        is_for_all: written.clients.value == PageClients::All,
-    })
+    (!statuses.is_empty()).then(|| ErrorPage { statuses })
 }
 
 /// Sticky cookie of a cluster.

@@ -28,7 +28,7 @@
 //!
 //! The state machine is that of Hystrix and Resilience4j with generations, a ramp (Traefik) and growing open times.
 
-pub mod alike;
+pub(crate) mod alike;
 mod kept;
 mod permit;
 mod row;

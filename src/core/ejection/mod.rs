@@ -230,12 +230,8 @@ pub enum Conclusion {
 pub struct EjectionReport {
     /// Standing of the endpoint.
     pub standing: EjectionStatus,
-    /// [`Mode::Observe`] for an endpoint that would be ejected if the policy were enforced.
-    pub mode: Mode,
     /// Ejections in a row; kept for a while after the return.
     pub nth: u32,
-    /// Start of the current or last ejection.
-    pub since: Moment,
     /// Time at which the next probe is or was due; `None` in service.
     pub until: Option<Moment>,
 }
@@ -639,13 +635,7 @@ impl Ejection {
         let word = self.word.load(Ordering::Relaxed);
         EjectionReport {
             standing: self.standing(now),
-            mode: if is_shadow(word) {
-                Mode::Observe
-            } else {
-                Mode::Enforce
-            },
             nth: history.nth,
-            since: history.ejected_at,
             until: (word != IN).then(|| next_probe(word, now)),
         }
     }

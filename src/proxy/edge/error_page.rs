@@ -46,7 +46,11 @@ pub(crate) fn replace(
         }
     };
     let has_page = edge.is_allowed && page.statuses.iter().any(|range| range.contains(&status.as_u16()));
-    let is_for_all = !cx.is_grpc && page.is_for_all;
+    let is_for_all = !cx.is_grpc
+        && route
+            .fallback
+            .as_ref()
+            .is_some_and(|fallback| fallback.is_for_all);
     if !has_page || !(edge.wants_html || is_for_all) {
         return has_page;
     }

@@ -66,7 +66,7 @@ impl Captured<'_> {
         if self.listener.direction == Direction::Inbound {
             return self.inbound(io, peer).await;
         }
-        let (role, is_http, call) = self.mesh.resolve_call(self.destination).await;
+        let (role, is_http, call) = self.mesh.resolve(self.destination).await;
         // kube-proxy could give a write to a replica.
         if matches!(role, MeshConnection::ToAddress(..)) && self.mesh.has_share_at(self.destination) {
             return Err(super::capture::refuse(

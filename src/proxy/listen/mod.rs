@@ -4,14 +4,14 @@
 //! client) are counted in [`ListenerCounts`]; everything else belongs to the worker.
 
 mod capture;
-pub mod connection;
+pub(crate) mod connection;
 pub(crate) mod followed;
 pub(crate) mod frontend;
 pub mod listener;
 mod mesh;
 mod postgres;
 pub mod quic;
-pub mod refusal;
+pub(crate) mod refusal;
 mod sni;
 #[cfg(test)]
 mod tests;

@@ -15,7 +15,7 @@ pub(crate) mod lost;
 pub(crate) mod operation;
 pub(crate) mod overload;
 mod passed;
-pub mod permit;
+pub(crate) mod permit;
 pub(crate) mod record;
 pub(crate) mod refusal;
 pub(crate) mod release;

@@ -11,7 +11,7 @@
 
 pub mod consul;
 pub mod dns;
-pub mod entry;
+pub(crate) mod entry;
 mod event;
 pub mod file;
 pub mod fixed;

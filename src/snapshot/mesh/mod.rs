@@ -138,8 +138,9 @@ impl Mesh {
         (self.networks.iter()).any(|entry| entry.contains(address))
     }
 
-    /// The same, and what is at the address if that is not one of a Service.
-    pub async fn resolve_call(
+    /// Finds out what an outbound connection is for, whether its Service says that it speaks HTTP, and what is at the address if
+    /// that is not one of a Service.
+    pub async fn resolve(
         &self,
         destination: SocketAddr,
     ) -> (MeshConnection, Option<bool>, Option<DirectCall>) {

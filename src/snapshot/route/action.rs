@@ -9,7 +9,7 @@ use crate::compile::sharing::once;
 use crate::compile::{CompileContext, meaning};
 use crate::route::policy;
 use crate::transaction::{self, TransactionRoute};
-use bellwether_config::policy::Fallback as WrittenFallback;
+use bellwether_config::policy::{Fallback as WrittenFallback, PageClients};
 use bellwether_config::{Sp, route as written};
 use bellwether_core::Reason;
 use bellwether_message::direct_response::{DirectContent, DirectResponse, DirectResponseError};
@@ -95,6 +95,8 @@ pub struct Fallback {
     pub reasons: Box<[Reason]>,
     /// Cluster or response that is used instead.
     pub to: FallbackTo,
+    /// True if not only browsers get its error page.
+    pub is_for_all: bool,
 }
 
 /// Destination of a fallback.
@@ -255,6 +257,7 @@ pub(super) fn fallback(
             .collect(),
         reasons: policy::fallback_reasons(written).into(),
         to,
+        is_for_all: written.clients.value == PageClients::All,
     })
 }
 

@@ -78,8 +78,6 @@ pub struct ParsedRequest {
     pub keep_alive: bool,
     /// True if the client may be waiting for a `100 Continue` before it sends its body.
     pub expect_continue: bool,
-    /// True if the client asks to switch protocols, in both of the fields that this takes.
-    pub upgrade: bool,
 }
 
 /// Parsed response head. The reason phrase is validated and dropped.
@@ -319,7 +317,6 @@ pub fn parse_request(
         // RFC 9110 §10.1.1: meaningless in 1.0 and without a body.
         expect_continue: modern && facts.seen(EXPECT_CONTINUE) && !framing.is_empty(),
         // RFC 9110 §7.8: to be ignored in 1.0.
-        upgrade: modern && facts.seen(OPTION_UPGRADE) && fields.has(HeaderFlags::UPGRADE),
         headers: fields,
         framing,
     }))
@@ -677,7 +674,6 @@ struct FramingFacts {
 
 const OPTION_CLOSE: u8 = 1;
 const OPTION_KEEP_ALIVE: u8 = 2;
-const OPTION_UPGRADE: u8 = 4;
 const FIELD_HOST: u8 = 8;
 const EXPECT_CONTINUE: u8 = 16;
 
@@ -755,7 +751,6 @@ fn options(value: &[u8]) -> u8 {
         .fold(0, |seen, option| {
             seen | match option.len() {
                 5 if option.eq_ignore_ascii_case(b"close") => OPTION_CLOSE,
-                7 if option.eq_ignore_ascii_case(b"upgrade") => OPTION_UPGRADE,
                 10 if option.eq_ignore_ascii_case(b"keep-alive") => OPTION_KEEP_ALIVE,
                 _ => 0,
             }
@@ -824,7 +819,7 @@ mod tests {
         assert_eq!(head.uri, "/a?b=c");
         assert_eq!(head.version, Version::HTTP_11);
         assert_eq!(head.framing, Framing::Length(3));
-        assert!(head.keep_alive && !head.expect_continue && !head.upgrade);
+        assert!(head.keep_alive && !head.expect_continue);
         assert_eq!(head.headers.len(), 3);
         assert_eq!(head.headers.to_map()["x-a"], "b");
         assert_eq!(&buf[..], b"abc");
@@ -1488,7 +1483,7 @@ mod tests {
     }
 
     #[test]
-    fn expectation_and_upgrade_are_told_apart_from_noise() {
+    fn an_expectation_is_told_apart_from_noise() {
         assert!(
             with("Expect: 100-Continue\r\nContent-Length: 3\r\n")
                 .unwrap()
@@ -1510,16 +1505,9 @@ mod tests {
                 .unwrap()
                 .expect_continue
         );
-        assert!(
-            with("Connection: keep-alive, Upgrade\r\nUpgrade: websocket\r\n")
-                .unwrap()
-                .upgrade
-        );
-        assert!(!with("Upgrade: websocket\r\n").unwrap().upgrade);
-        assert!(!with("Connection: upgrade\r\n").unwrap().upgrade);
         let old = "POST / HTTP/1.0\r\nConnection: upgrade\r\nUpgrade: x\r\nExpect: 100-continue\r\nContent-Length: 3\r\n\r\n";
         let old = request(old).unwrap();
-        assert!(!old.upgrade && !old.expect_continue);
+        assert!(!old.expect_continue);
     }
 
     #[test]
