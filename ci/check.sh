@@ -52,7 +52,7 @@ else
 fi
 
 step "documentation"
-RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --locked
+RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --locked
 ci/site.sh target/site
 rm -rf target/manual
 deploy/packages/manual.py target/manual

@@ -117,17 +117,19 @@ fn filter(query: TapQuery, snapshot: &Snapshot) -> Result<TapFilter, Problem> {
     let clusters = snapshot.clusters.iter().map(|cluster| &*cluster.name);
     let endpoints = snapshot.clusters.iter().flat_map(|cluster| &cluster.endpoints);
 
-    let mut filter = TapFilter::default();
-    filter.route = known("route", query.route, routes.chain(passed))?;
-    filter.cluster = known("cluster", query.cluster, clusters.chain(passed))?;
-    filter.endpoint = match passed {
-        // A captured client can call any address.
-        Some(_) => query.endpoint,
-        None => known(
-            "endpoint",
-            query.endpoint,
-            endpoints.map(|endpoint| &*endpoint.label),
-        )?,
+    let mut filter = TapFilter {
+        route: known("route", query.route, routes.chain(passed))?,
+        cluster: known("cluster", query.cluster, clusters.chain(passed))?,
+        endpoint: match passed {
+            // A captured client can call any address.
+            Some(_) => query.endpoint,
+            None => known(
+                "endpoint",
+                query.endpoint,
+                endpoints.map(|endpoint| &*endpoint.label),
+            )?,
+        },
+        ..TapFilter::default()
     };
     for word in query.status.iter().flat_map(|words| words.split(',')) {
         filter.statuses.push(statuses(word.trim()).ok_or_else(|| {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::access_files::AccessContent;
 use super::address_list::{AddressList, FlawKind};
-use super::diagnostic::{Diagnostic, SourceFiles};
+use super::diagnostic::Diagnostic;
 use super::interpolate;
 use super::table::{Cx, Many};
 use super::units::AddressItem;
@@ -81,7 +81,6 @@ fn report(list: &AddressList, node: &Node, cx: &mut Cx<'_>) {
 }
 
 /// True if the list has addresses from a file, which can change at any time.
-pub(crate) fn has_file(list: &Many<AddressItem>, sources: &SourceFiles) -> bool {
-    list.iter()
-        .any(|block| sources.slice(block.span).contains("${file:"))
+pub(crate) fn has_file(list: &Many<AddressItem>) -> bool {
+    list.iter().any(|item| matches!(item.value, AddressItem::File(_)))
 }

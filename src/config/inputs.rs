@@ -66,12 +66,6 @@ impl<T: Hash> Hash for FirstAnswers<T> {
     }
 }
 
-impl<T> From<BTreeMap<PathBuf, T>> for FirstAnswers<T> {
-    fn from(answers: BTreeMap<PathBuf, T>) -> Self {
-        Self(Mutex::new(answers))
-    }
-}
-
 impl<T> Default for FirstAnswers<T> {
     fn default() -> Self {
         Self(Mutex::default())

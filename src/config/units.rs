@@ -999,18 +999,6 @@ fn parse_host(host: &str) -> Result<Option<ConfigHost>, String> {
     Ok(Some(ConfigHost::Name(host.to_ascii_lowercase())))
 }
 
-/// A block of addresses.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Cidr(pub ipnet::IpNet);
-
-impl Cidr {
-    /// The block, as IPv4 if it consists of IPv4-mapped addresses.
-    #[must_use]
-    pub fn canonical(block: ipnet::IpNet) -> Self {
-        Self(canonical(block))
-    }
-}
-
 /// An item of a list of addresses.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum AddressItem {
@@ -1120,16 +1108,7 @@ impl Scalar for HashKey {
         })
     }
     fn written(&self) -> String {
-        match self {
-            Self::ClientIp => "client_ip".to_owned(),
-            Self::Host => "host".to_owned(),
-            Self::Path => "path".to_owned(),
-            Self::Route => "route".to_owned(),
-            Self::TlsPeer => "tls_peer".to_owned(),
-            Self::Header(name) => format!("header:{name}"),
-            Self::Cookie(name) => format!("cookie:{name}"),
-            Self::Query(name) => format!("query:{name}"),
-        }
+        self.to_string()
     }
 }
 

@@ -51,6 +51,7 @@ pub mod last_response;
 pub mod limit;
 pub mod mode;
 pub mod moment;
+mod named;
 pub mod operation;
 pub mod outcome;
 pub mod outlier;

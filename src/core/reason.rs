@@ -13,174 +13,122 @@
 //! Diagnosis has two more axes, which the shell keeps beside the reason: the side that ended the request
 //! ([`TerminatedBy`]) and the step in which it ended ([`Phase`]).
 
-/// Reason for which the proxy ended a request by itself.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
-#[repr(u8)]
-pub enum Reason {
-    /// No route matches.
-    NoRoute,
-    /// The route names a cluster that this snapshot does not have.
-    NoUpstream,
-    /// The cluster has no endpoint, or none that may be used.
-    NoEndpoint,
-    /// The circuit breaker is open.
-    BreakerOpen,
-    /// A concurrency limit is reached and nothing may queue.
-    Overflow,
-    /// A concurrency limit is reached and so is its queue.
-    QueueFull,
-    /// The wait for a place under a limit or for a connection took too long.
-    QueueTimeout,
-    /// Shed: the proxy is overloaded and the request was not important enough.
-    Overload,
-    /// The proxy is at its memory limit.
-    Memory,
-    /// The rate limit is exhausted.
-    RateLimited,
-    /// The state that the proxies share is out of reach, and `fleet.on_loss` is `reject`.
-    FleetUnavailable,
-    /// Refused by an access rule.
-    Denied,
-    /// The route needs a login, and the request has no valid one.
-    Unauthenticated,
-    /// The login cannot be checked now.
-    AuthUnavailable,
-    /// A CORS preflight asks for an origin, method or header that the route does not allow.
-    CorsRefused,
-    /// Failed on purpose by a `fault` policy; the policy's own status replaces the one here.
-    FaultInjected,
-    /// The route does not allow this tunnel or protocol upgrade.
-    UpgradeRefused,
-    /// The proxy is stopping and the time for running requests is over.
-    Draining,
-    /// No connection to an endpoint: refused, unreachable.
-    ConnectFailed,
-    /// No connection within the connect timeout.
-    ConnectTimeout,
-    /// Connected, but the TLS handshake or the verification of the certificate failed.
-    TlsFailed,
-    /// The endpoint reset the connection or the stream.
-    UpstreamReset,
-    /// The endpoint closed the connection before its response was complete.
-    UpstreamClosed,
-    /// The endpoint's response is not valid HTTP, or may not be passed on.
-    UpstreamProtocol,
-    /// No response within the route's timeout.
-    UpstreamTimeout,
-    /// No response within the timeout of one attempt, and no further attempt was allowed.
-    PerTryTimeout,
-    /// The deadline that came with the request passed before an attempt could be made.
-    DeadlineExpired,
-    /// Every allowed attempt failed; where the last one has a response, that one is passed on instead.
-    RetryExhausted,
-    /// Nothing moved for the idle timeout; after the response has begun it is reset instead.
-    StreamIdle,
-    /// The exchange lasted longer than `max_duration`; after the response has begun it is reset instead.
-    MaxDuration,
-    /// The client disconnected; the status is only for the log.
-    ClientClosed,
-    /// The client did not send its request in time.
-    ClientTimeout,
-    /// The request is not valid HTTP, or its framing is in doubt.
-    ClientProtocol,
-    /// The request target is longer than the limit.
-    UriTooLong,
-    /// The header section is larger than the limit, in bytes or in fields.
-    HeadersTooLarge,
-    /// The body is larger than the route allows.
-    BodyTooLarge,
-    /// The connection was not made for this authority (RFC 9110 section 15.5.20).
-    Misdirected,
-    /// The proxy does not forward this method (RFC 9110 section 9.1).
-    MethodUnsupported,
-    /// No endpoint is confirmed as leader.
-    NoLeader,
-    /// The endpoint was chosen as the leader, and leads no longer.
-    LeaderChanged,
-    /// Two endpoints claim to lead in the same epoch.
-    LeaderConflict,
-    /// The claim to lead belongs to an older epoch than one already seen.
-    EpochRegression,
-    /// No replica can show how stale it is, and the route sets a limit for that.
-    StalenessUnknown,
-    /// No replica has reached the position that the read needs.
-    Behind,
-    /// The data that the client has seen is lost on all members, and the route is set to report that instead of
-    /// continuing.
-    PositionLost,
-    /// The proxy cannot reach enough of the group to know which member leads.
-    Isolated,
-    /// The leader has executed a write, but too few replicas received it in time.
-    Unreplicated,
-    /// Too few stores of a register have responded.
-    NoQuorum,
-    /// The file of late writes cannot be used.
-    CopiesUnavailable,
-    /// The store of transactions cannot be written.
-    TransactionsUnavailable,
-    /// The idempotency key belongs to a transaction with another request.
-    KeyReused,
-    /// A bug of the proxy.
-    Internal,
+use crate::named::named;
+
+named! {
+    /// Reason for which the proxy ended a request by itself.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
+    #[repr(u8)]
+    pub enum Reason {
+        /// No route matches.
+        NoRoute = "no_route",
+        /// The route names a cluster that this snapshot does not have.
+        NoUpstream = "no_upstream",
+        /// The cluster has no endpoint, or none that may be used.
+        NoEndpoint = "no_endpoint",
+        /// The circuit breaker is open.
+        BreakerOpen = "breaker_open",
+        /// A concurrency limit is reached and nothing may queue.
+        Overflow = "overflow",
+        /// A concurrency limit is reached and so is its queue.
+        QueueFull = "queue_full",
+        /// The wait for a place under a limit or for a connection took too long.
+        QueueTimeout = "queue_timeout",
+        /// Shed: the proxy is overloaded and the request was not important enough.
+        Overload = "overload",
+        /// The proxy is at its memory limit.
+        Memory = "memory",
+        /// The rate limit is exhausted.
+        RateLimited = "rate_limited",
+        /// The state that the proxies share is out of reach, and `fleet.on_loss` is `reject`.
+        FleetUnavailable = "fleet_unavailable",
+        /// Refused by an access rule.
+        Denied = "denied",
+        /// The route needs a login, and the request has no valid one.
+        Unauthenticated = "unauthenticated",
+        /// The login cannot be checked now.
+        AuthUnavailable = "auth_unavailable",
+        /// A CORS preflight asks for an origin, method or header that the route does not allow.
+        CorsRefused = "cors_refused",
+        /// Failed on purpose by a `fault` policy; the policy's own status replaces the one here.
+        FaultInjected = "fault_injected",
+        /// The route does not allow this tunnel or protocol upgrade.
+        UpgradeRefused = "upgrade_refused",
+        /// The proxy is stopping and the time for running requests is over.
+        Draining = "draining",
+        /// No connection to an endpoint: refused, unreachable.
+        ConnectFailed = "connect_failed",
+        /// No connection within the connect timeout.
+        ConnectTimeout = "connect_timeout",
+        /// Connected, but the TLS handshake or the verification of the certificate failed.
+        TlsFailed = "tls_failed",
+        /// The endpoint reset the connection or the stream.
+        UpstreamReset = "upstream_reset",
+        /// The endpoint closed the connection before its response was complete.
+        UpstreamClosed = "upstream_closed",
+        /// The endpoint's response is not valid HTTP, or may not be passed on.
+        UpstreamProtocol = "upstream_protocol",
+        /// No response within the route's timeout.
+        UpstreamTimeout = "upstream_timeout",
+        /// No response within the timeout of one attempt, and no further attempt was allowed.
+        PerTryTimeout = "per_try_timeout",
+        /// The deadline that came with the request passed before an attempt could be made.
+        DeadlineExpired = "deadline_expired",
+        /// Every allowed attempt failed; where the last one has a response, that one is passed on instead.
+        RetryExhausted = "retry_exhausted",
+        /// Nothing moved for the idle timeout; after the response has begun it is reset instead.
+        StreamIdle = "stream_idle",
+        /// The exchange lasted longer than `max_duration`; after the response has begun it is reset instead.
+        MaxDuration = "max_duration",
+        /// The client disconnected; the status is only for the log.
+        ClientClosed = "client_closed",
+        /// The client did not send its request in time.
+        ClientTimeout = "client_timeout",
+        /// The request is not valid HTTP, or its framing is in doubt.
+        ClientProtocol = "client_protocol",
+        /// The request target is longer than the limit.
+        UriTooLong = "uri_too_long",
+        /// The header section is larger than the limit, in bytes or in fields.
+        HeadersTooLarge = "headers_too_large",
+        /// The body is larger than the route allows.
+        BodyTooLarge = "body_too_large",
+        /// The connection was not made for this authority (RFC 9110 section 15.5.20).
+        Misdirected = "misdirected",
+        /// The proxy does not forward this method (RFC 9110 section 9.1).
+        MethodUnsupported = "method_unsupported",
+        /// No endpoint is confirmed as leader.
+        NoLeader = "no_leader",
+        /// The endpoint was chosen as the leader, and leads no longer.
+        LeaderChanged = "leader_changed",
+        /// Two endpoints claim to lead in the same epoch.
+        LeaderConflict = "leader_conflict",
+        /// The claim to lead belongs to an older epoch than one already seen.
+        EpochRegression = "epoch_regression",
+        /// No replica can show how stale it is, and the route sets a limit for that.
+        StalenessUnknown = "staleness_unknown",
+        /// No replica has reached the position that the read needs.
+        Behind = "behind",
+        /// The data that the client has seen is lost on all members, and the route is set to report that instead of
+        /// continuing.
+        PositionLost = "position_lost",
+        /// The proxy cannot reach enough of the group to know which member leads.
+        Isolated = "isolated",
+        /// The leader has executed a write, but too few replicas received it in time.
+        Unreplicated = "unreplicated",
+        /// Too few stores of a register have responded.
+        NoQuorum = "no_quorum",
+        /// The file of late writes cannot be used.
+        CopiesUnavailable = "copies_unavailable",
+        /// The store of transactions cannot be written.
+        TransactionsUnavailable = "transactions_unavailable",
+        /// The idempotency key belongs to a transaction with another request.
+        KeyReused = "key_reused",
+        /// A bug of the proxy.
+        Internal = "internal",
+    }
 }
 
 impl Reason {
-    /// Every reason, in the order of the documentation.
-    pub const ALL: &'static [Self] = &[
-        Self::NoRoute,
-        Self::NoUpstream,
-        Self::NoEndpoint,
-        Self::BreakerOpen,
-        Self::Overflow,
-        Self::QueueFull,
-        Self::QueueTimeout,
-        Self::Overload,
-        Self::Memory,
-        Self::RateLimited,
-        Self::FleetUnavailable,
-        Self::Denied,
-        Self::Unauthenticated,
-        Self::AuthUnavailable,
-        Self::CorsRefused,
-        Self::FaultInjected,
-        Self::UpgradeRefused,
-        Self::Draining,
-        Self::ConnectFailed,
-        Self::ConnectTimeout,
-        Self::TlsFailed,
-        Self::UpstreamReset,
-        Self::UpstreamClosed,
-        Self::UpstreamProtocol,
-        Self::UpstreamTimeout,
-        Self::PerTryTimeout,
-        Self::DeadlineExpired,
-        Self::RetryExhausted,
-        Self::StreamIdle,
-        Self::MaxDuration,
-        Self::ClientClosed,
-        Self::ClientTimeout,
-        Self::ClientProtocol,
-        Self::UriTooLong,
-        Self::HeadersTooLarge,
-        Self::BodyTooLarge,
-        Self::Misdirected,
-        Self::MethodUnsupported,
-        Self::NoLeader,
-        Self::LeaderChanged,
-        Self::LeaderConflict,
-        Self::EpochRegression,
-        Self::StalenessUnknown,
-        Self::Behind,
-        Self::PositionLost,
-        Self::Isolated,
-        Self::Unreplicated,
-        Self::NoQuorum,
-        Self::CopiesUnavailable,
-        Self::TransactionsUnavailable,
-        Self::KeyReused,
-        Self::Internal,
-    ];
-
     /// Position in [`Reason::ALL`]: the index of a table of counters.
     #[must_use]
     pub const fn index(self) -> usize {
@@ -194,65 +142,6 @@ impl Reason {
             .iter()
             .copied()
             .find(|reason| reason.name().as_bytes() == name)
-    }
-
-    /// Name in logs, metrics and headers. Part of the public contract.
-    #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::NoRoute => "no_route",
-            Self::NoUpstream => "no_upstream",
-            Self::NoEndpoint => "no_endpoint",
-            Self::BreakerOpen => "breaker_open",
-            Self::Overflow => "overflow",
-            Self::QueueFull => "queue_full",
-            Self::QueueTimeout => "queue_timeout",
-            Self::Overload => "overload",
-            Self::Memory => "memory",
-            Self::RateLimited => "rate_limited",
-            Self::FleetUnavailable => "fleet_unavailable",
-            Self::Denied => "denied",
-            Self::Unauthenticated => "unauthenticated",
-            Self::AuthUnavailable => "auth_unavailable",
-            Self::CorsRefused => "cors_refused",
-            Self::FaultInjected => "fault_injected",
-            Self::UpgradeRefused => "upgrade_refused",
-            Self::Draining => "draining",
-            Self::ConnectFailed => "connect_failed",
-            Self::ConnectTimeout => "connect_timeout",
-            Self::TlsFailed => "tls_failed",
-            Self::UpstreamReset => "upstream_reset",
-            Self::UpstreamClosed => "upstream_closed",
-            Self::UpstreamProtocol => "upstream_protocol",
-            Self::UpstreamTimeout => "upstream_timeout",
-            Self::PerTryTimeout => "per_try_timeout",
-            Self::DeadlineExpired => "deadline_expired",
-            Self::RetryExhausted => "retry_exhausted",
-            Self::StreamIdle => "stream_idle",
-            Self::MaxDuration => "max_duration",
-            Self::ClientClosed => "client_closed",
-            Self::ClientTimeout => "client_timeout",
-            Self::ClientProtocol => "client_protocol",
-            Self::UriTooLong => "uri_too_long",
-            Self::HeadersTooLarge => "headers_too_large",
-            Self::BodyTooLarge => "body_too_large",
-            Self::Misdirected => "misdirected",
-            Self::MethodUnsupported => "method_unsupported",
-            Self::NoLeader => "no_leader",
-            Self::LeaderChanged => "leader_changed",
-            Self::LeaderConflict => "leader_conflict",
-            Self::EpochRegression => "epoch_regression",
-            Self::StalenessUnknown => "staleness_unknown",
-            Self::Behind => "behind",
-            Self::PositionLost => "position_lost",
-            Self::Isolated => "isolated",
-            Self::Unreplicated => "unreplicated",
-            Self::NoQuorum => "no_quorum",
-            Self::CopiesUnavailable => "copies_unavailable",
-            Self::TransactionsUnavailable => "transactions_unavailable",
-            Self::KeyReused => "key_reused",
-            Self::Internal => "internal",
-        }
     }
 
     /// HTTP status of the response.

@@ -22,6 +22,7 @@ use crate::blame::{Ending, Repeat, blame};
 use crate::budget::{Denied, Spent};
 use crate::last_response::LastResponse;
 use crate::moment::Moment;
+use crate::named::named;
 use crate::pick::{AttemptNeeds, NoPick, Preference, Probing};
 use crate::reason::Reason;
 use crate::rng::Prng;
@@ -134,40 +135,30 @@ pub enum Exposure {
     Maybe,
 }
 
-/// The failure for which a request is tried again.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum RetryTrigger {
-    /// No connection.
-    Connect,
-    /// A pooled connection was already closed.
-    Stale,
-    /// Reset before a response.
-    Reset,
-    /// The endpoint refused the stream unprocessed, or its sidecar the request.
-    Refused,
-    /// The time limit of one attempt.
-    PerTryTimeout,
-    /// A status in `retry_on`.
-    Status,
-    /// A gRPC status in `retry_on`.
-    Grpc,
-    /// The endpoint has fallen silent.
-    Silence,
+named! {
+    /// The failure for which a request is tried again.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    pub enum RetryTrigger {
+        /// No connection.
+        Connect = "connect",
+        /// A pooled connection was already closed.
+        Stale = "stale",
+        /// Reset before a response.
+        Reset = "reset",
+        /// The endpoint refused the stream unprocessed, or its sidecar the request.
+        Refused = "refused",
+        /// The time limit of one attempt.
+        PerTryTimeout = "per_try_timeout",
+        /// A status in `retry_on`.
+        Status = "status",
+        /// A gRPC status in `retry_on`.
+        Grpc = "grpc",
+        /// The endpoint has fallen silent.
+        Silence = "silence",
+    }
 }
 
 impl RetryTrigger {
-    /// Every trigger.
-    pub const ALL: &'static [Self] = &[
-        Self::Connect,
-        Self::Stale,
-        Self::Reset,
-        Self::Refused,
-        Self::PerTryTimeout,
-        Self::Status,
-        Self::Grpc,
-        Self::Silence,
-    ];
-
     /// The trigger that belongs to the way in which an attempt ended; none where no retry can help.
     #[must_use]
     pub const fn of(ending: Ending) -> Option<Self> {
@@ -184,78 +175,32 @@ impl RetryTrigger {
             }),
         }
     }
-
-    /// The word in metrics.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Connect => "connect",
-            Self::Stale => "stale",
-            Self::Reset => "reset",
-            Self::Refused => "refused",
-            Self::PerTryTimeout => "per_try_timeout",
-            Self::Status => "status",
-            Self::Grpc => "grpc",
-            Self::Silence => "silence",
-        }
-    }
 }
 
-/// The rule that forbids another attempt.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub enum RetryVeto {
-    /// The request must not be executed twice.
-    Method,
-    /// Part of the response is already on its way to the client.
-    Committed,
-    /// `num_retries` is used up.
-    Attempts,
-    /// The pause before the next attempt would take all the time that is left.
-    Deadline,
-    /// The content is larger than what is kept for another attempt.
-    BodyOverflow,
-    /// Every endpoint was tried.
-    NoOtherEndpoint,
-    /// The endpoint asked not to be tried again, or not so soon.
-    Pushback,
-    /// The retry budget of the cluster is spent.
-    Budget,
-    /// Too many retries are running already.
-    InFlightCap,
-    /// The proxy itself is overloaded.
-    Overload,
-}
-
-impl RetryVeto {
-    /// Every veto.
-    pub const ALL: &'static [Self] = &[
-        Self::Method,
-        Self::Committed,
-        Self::Attempts,
-        Self::Deadline,
-        Self::BodyOverflow,
-        Self::NoOtherEndpoint,
-        Self::Pushback,
-        Self::Budget,
-        Self::InFlightCap,
-        Self::Overload,
-    ];
-
-    /// The word in metrics.
-    #[must_use]
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Method => "method",
-            Self::Committed => "committed",
-            Self::Attempts => "attempts",
-            Self::Deadline => "deadline",
-            Self::BodyOverflow => "body_overflow",
-            Self::NoOtherEndpoint => "no_other_endpoint",
-            Self::Pushback => "pushback",
-            Self::Budget => "budget",
-            Self::InFlightCap => "in_flight_cap",
-            Self::Overload => "overload",
-        }
+named! {
+    /// The rule that forbids another attempt.
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+    pub enum RetryVeto {
+        /// The request must not be executed twice.
+        Method = "method",
+        /// Part of the response is already on its way to the client.
+        Committed = "committed",
+        /// `num_retries` is used up.
+        Attempts = "attempts",
+        /// The pause before the next attempt would take all the time that is left.
+        Deadline = "deadline",
+        /// The content is larger than what is kept for another attempt.
+        BodyOverflow = "body_overflow",
+        /// Every endpoint was tried.
+        NoOtherEndpoint = "no_other_endpoint",
+        /// The endpoint asked not to be tried again, or not so soon.
+        Pushback = "pushback",
+        /// The retry budget of the cluster is spent.
+        Budget = "budget",
+        /// Too many retries are running already.
+        InFlightCap = "in_flight_cap",
+        /// The proxy itself is overloaded.
+        Overload = "overload",
     }
 }
 

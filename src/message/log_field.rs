@@ -63,7 +63,6 @@ impl LogTemplate {
                 Some((side @ ("header" | "response_header"), name)) => {
                     let name = HeaderName::try_from(name).map_err(|_invalid| UnknownField {
                         name: inside.to_owned(),
-                        at,
                     })?;
                     LogPart::Header {
                         is_hidden: is_hidden(&name),

@@ -161,7 +161,6 @@ impl TemplateBuilder {
                 None => {
                     return Err(UnknownField {
                         name: name.to_owned(),
-                        at: text.len() - inside.len() - 1,
                     });
                 }
             }
@@ -193,8 +192,6 @@ impl TemplateBuilder {
 pub struct UnknownField {
     /// Text between the braces.
     pub name: String,
-    /// Offset of the opening brace in bytes.
-    pub at: usize,
 }
 
 impl Template {
@@ -461,13 +458,7 @@ pub(super) mod tests {
     #[test]
     fn an_unknown_name_is_refused_with_its_place() {
         let error = Template::compile("a {hosts} b").unwrap_err();
-        assert_eq!(
-            error,
-            UnknownField {
-                name: "hosts".into(),
-                at: 2
-            }
-        );
+        assert_eq!(error, UnknownField { name: "hosts".into() });
         assert!(
             error
                 .to_string()

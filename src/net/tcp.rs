@@ -541,29 +541,16 @@ fn proc_ip(text: &str) -> Option<IpAddr> {
     }
 }
 
-/// Number of descriptors that this process may open: now, and at most after [`raise_descriptor_limit`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct DescriptorLimit {
-    /// Soft limit; `u64::MAX` without one.
-    pub current: u64,
-    /// Hard limit; `u64::MAX` without one.
-    pub maximum: u64,
+/// The number of descriptors that this process may open (`RLIMIT_NOFILE`); `u64::MAX` without a limit.
+pub fn descriptor_limit() -> u64 {
+    getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Reads the limit on open descriptors (`RLIMIT_NOFILE`).
-pub fn descriptor_limit() -> DescriptorLimit {
-    let limit = getrlimit(Resource::Nofile);
-    DescriptorLimit {
-        current: limit.current.unwrap_or(u64::MAX),
-        maximum: limit.maximum.unwrap_or(u64::MAX),
-    }
-}
-
-/// Raises the soft limit to the hard one, which needs no privilege, and returns the result.
+/// Raises the soft limit to the hard one, which needs no privilege.
 ///
 /// # Errors
 /// The error of the kernel; the limit is unchanged then.
-pub fn raise_descriptor_limit() -> io::Result<DescriptorLimit> {
+pub fn raise_descriptor_limit() -> io::Result<()> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current != limit.maximum {
         setrlimit(
@@ -574,7 +561,7 @@ pub fn raise_descriptor_limit() -> io::Result<DescriptorLimit> {
             },
         )?;
     }
-    Ok(descriptor_limit())
+    Ok(())
 }
 
 #[cfg(test)]
@@ -743,7 +730,8 @@ mod tests {
 
     #[test]
     fn the_descriptor_limit_can_be_raised() {
-        let after = raise_descriptor_limit().unwrap();
+        raise_descriptor_limit().unwrap();
+        let after = getrlimit(Resource::Nofile);
         assert_eq!(after.current, after.maximum);
     }
 }

@@ -6,7 +6,7 @@
 //! Invariant: no request is routed by the compiled listener if that has [`DestinationRoutes`]; its table ignores `match.service`.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bellwether_net::lru::Lru;
 use tokio::sync::watch;
@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::mesh::OwnPod;
 use super::{Direction, Listener};
 use bellwether_remote::discovery::kubernetes::ServiceDirectory;
-use bellwether_route::{HostPattern, MatchSettings, RouteTable};
+use bellwether_route::{HostPattern, MatchSettings};
 
 /// Number of copies that are remembered. Open connections keep theirs.
 const MAX_COPIES: usize = 1024;
@@ -217,34 +217,10 @@ impl Listener {
             ))
         };
         let (kept, conditions): (Vec<usize>, _) = (0..self.table.len()).filter_map(settle).unzip();
+        let routes = kept.iter().map(|index| self.routes[*index]).collect();
         Self {
-            table: RouteTable::derived(conditions),
-            routes: kept.iter().map(|index| self.routes[*index]).collect(),
-            // Only an inbound listener has these, and it keeps all its routes.
-            passed: self.passed.clone(),
-            // Not possible beside `original_destination`.
-            sni: None,
-            name: Arc::clone(&self.name),
-            address: self.address.clone(),
-            tcp: self.tcp.clone(),
-            capture: self.capture.clone(),
-            http1: self.http1.clone(),
-            http2: self.http2.clone(),
-            http3: self.http3.clone(),
-            tls: self.tls.clone(),
-            trusted: self.trusted.clone(),
-            metrics: Arc::clone(&self.metrics),
-            postgres: self.postgres.clone(),
-            captured_postgres: self.captured_postgres.clone(),
-            caller_rules: self.caller_rules.clone(),
-            egress: self.egress.clone(),
-            rules_below: self.rules_below.clone(),
             destinations: None,
-            restricted_spellings: self.restricted_spellings.clone(),
-            served_folders: self.served_folders.clone(),
-            accept_from: self.accept_from.clone(),
-            without_routes: OnceLock::new(),
-            ..*self
+            ..self.with_routes(conditions, routes)
         }
     }
 }

@@ -334,7 +334,7 @@ fn error_page(written: &Fallback) -> Option<ErrorPage> {
             StatusOr::Word(_) => None,
         })
         .collect();
-    (!statuses.is_empty()).then(|| ErrorPage { statuses })
+    (!statuses.is_empty()).then_some(ErrorPage { statuses })
 }
 
 /// Sticky cookie of a cluster.

@@ -21,7 +21,7 @@ use bellwether_message::reply::Detail;
 use bellwether_net::proxy_protocol::{self, Presence};
 use bellwether_net::tls::{AcmeSettings, Alpn, ServerTls};
 use bellwether_net::{Address, PeerInfo};
-use bellwether_route::{ConnectionFacts, RequestView, RouteTable};
+use bellwether_route::{ConnectionFacts, MatchSettings, RequestView, RouteTable};
 use bellwether_telemetry::{ListenerMetrics, QuicMetrics};
 use bellwether_wire::http1::{self, head};
 use bellwether_wire::{http2, http3};
@@ -120,6 +120,37 @@ pub struct Http3 {
 }
 
 impl Listener {
+    /// A copy with other routes, and without `sni`. Only a listener that keeps all its routes may use the `passed` of the copy.
+    pub(crate) fn with_routes(&self, conditions: Vec<MatchSettings>, routes: Box<[u32]>) -> Self {
+        Self {
+            table: RouteTable::derived(conditions),
+            routes,
+            passed: self.passed.clone(),
+            sni: None,
+            name: Arc::clone(&self.name),
+            address: self.address.clone(),
+            tcp: self.tcp.clone(),
+            capture: self.capture.clone(),
+            http1: self.http1.clone(),
+            http2: self.http2.clone(),
+            http3: self.http3.clone(),
+            tls: self.tls.clone(),
+            trusted: self.trusted.clone(),
+            metrics: Arc::clone(&self.metrics),
+            postgres: self.postgres.clone(),
+            captured_postgres: self.captured_postgres.clone(),
+            caller_rules: self.caller_rules.clone(),
+            egress: self.egress.clone(),
+            rules_below: self.rules_below.clone(),
+            destinations: self.destinations.clone(),
+            restricted_spellings: self.restricted_spellings.clone(),
+            served_folders: self.served_folders.clone(),
+            accept_from: self.accept_from.clone(),
+            without_routes: OnceLock::new(),
+            ..*self
+        }
+    }
+
     /// First route that matches the request.
     pub fn find<'a>(&self, snapshot: &'a Snapshot, view: &RequestView<'_>) -> Option<&'a Arc<Route>> {
         let index = self.table.find(view)?;

@@ -5,10 +5,9 @@
 //!
 //! Invariant: no request is routed or authorised by such a copy, because it lacks the rules.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use super::{Listener, Snapshot};
-use bellwether_route::RouteTable;
 
 impl Snapshot {
     /// The settings that a response still needs once it has its route and its cluster.
@@ -45,22 +44,7 @@ impl Listener {
     pub fn without_routes(&self) -> Arc<Self> {
         let copy = || {
             Arc::new(Self {
-                table: RouteTable::derived(Vec::new()),
-                routes: Box::default(),
                 passed: Box::default(),
-                sni: None,
-                name: Arc::clone(&self.name),
-                address: self.address.clone(),
-                tcp: self.tcp.clone(),
-                capture: self.capture.clone(),
-                http1: self.http1.clone(),
-                http2: self.http2.clone(),
-                http3: self.http3.clone(),
-                tls: self.tls.clone(),
-                trusted: self.trusted.clone(),
-                metrics: Arc::clone(&self.metrics),
-                postgres: self.postgres.clone(),
-                captured_postgres: self.captured_postgres.clone(),
                 caller_rules: None,
                 egress: None,
                 rules_below: None,
@@ -68,8 +52,7 @@ impl Listener {
                 restricted_spellings: None,
                 served_folders: None,
                 accept_from: None,
-                without_routes: OnceLock::new(),
-                ..*self
+                ..self.with_routes(Vec::new(), Box::default())
             })
         };
         Arc::clone(self.without_routes.get_or_init(copy))

@@ -917,22 +917,22 @@ impl FallbackCause {
 
 /// Makes labels of enums that have their own list and words.
 macro_rules! labels_of_core {
-    ($($name:ty: $all:expr, $word:ident;)+) => {$(
+    ($($name:ty: $all:expr;)+) => {$(
         impl Label for $name {
             const ALL: &'static [Self] = $all;
             fn index(self) -> usize { self as usize }
-            fn word(self) -> &'static str { self.$word() }
+            fn word(self) -> &'static str { self.name() }
         }
     )+};
 }
 
 labels_of_core! {
-    BreakerState: &Self::ALL, name;
-    OverloadLevel: &Self::ALL, name;
-    Priority: &Self::ALL, name;
-    Reason: Self::ALL, name;
-    RetryTrigger: Self::ALL, as_str;
-    RetryVeto: Self::ALL, as_str;
+    BreakerState: &Self::ALL;
+    OverloadLevel: &Self::ALL;
+    Priority: &Self::ALL;
+    Reason: Self::ALL;
+    RetryTrigger: Self::ALL;
+    RetryVeto: Self::ALL;
 }
 
 /// Reason for the end of a TCP connection; none if both sides had finished.

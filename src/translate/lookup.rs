@@ -226,7 +226,7 @@ impl<'a> Lookup<'a> {
         self.objects.unprotected(namespace).collect()
     }
 
-    pub(crate) fn nodes(&mut self) -> &'a [bellwether_config::units::Cidr] {
+    pub(crate) fn nodes(&mut self) -> &'a [ipnet::IpNet] {
         self.read(Topic::nodes());
         &self.objects.nodes
     }

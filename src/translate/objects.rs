@@ -9,9 +9,9 @@ use std::hash::{Hash, Hasher as _};
 use std::sync::Arc;
 
 use base64::Engine as _;
-use bellwether_config::units::Cidr;
 use bellwether_net::tls::Sidecar;
 use bellwether_remote::discovery::kubernetes::{EndpointSlice, Pod, PodSidecar};
+use ipnet::IpNet;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -445,7 +445,7 @@ pub struct Objects {
     sidecars: BTreeMap<Name, PodSidecar>,
     /// The pods that some policy might not protect, each with its part in the version of its namespace.
     unprotected: BTreeMap<Name, (Arc<Pod>, u64)>,
-    pub(crate) nodes: Vec<Cidr>,
+    pub(crate) nodes: Vec<IpNet>,
     pub(crate) versions: Versions,
 }
 

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 
 use aws_lc_rs::hmac;
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use bellwether_config::units::Cidr;
+use ipnet::IpNet;
 use k8s_openapi::api::core::v1::{PodTemplateSpec, Service};
 use serde_json::{Map, Value, json};
 use xxhash_rust::xxh3::xxh3_64;
@@ -135,7 +135,7 @@ impl Parameters {
                 let blocks = value.split([',', ' ', '\n']).filter(|block| !block.is_empty());
                 self.trusted_proxies = blocks.map(str::to_owned).collect();
                 let is_valid =
-                    |block: &String| block.parse::<IpAddr>().is_ok() || block.parse().map(Cidr).is_ok();
+                    |block: &String| block.parse::<IpAddr>().is_ok() || block.parse::<IpNet>().is_ok();
                 if !self.trusted_proxies.iter().all(is_valid) {
                     return Err("address blocks, such as \"10.0.0.0/8, 192.0.2.7\"");
                 }

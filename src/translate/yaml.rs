@@ -1,6 +1,6 @@
 //! Writing of YAML.
 //!
-//! Every text that reaches a configuration passes [`line`], which doubles `$`: the proxy would otherwise fill in its own
+//! Every text that reaches a configuration passes [`line()`], which doubles `$`: the proxy would otherwise fill in its own
 //! variables and files for the author of a route.
 
 use std::fmt::Write as _;

@@ -3,7 +3,7 @@
 //! [`judge`] is the only place that decides this. The log, `bellwether status`, systemd's status line and the web page
 //! print its sentences. A [`ProblemJournal`] follows the results over time, and decides about the lines of the log.
 //!
-//! Users are said to get errors only if some did in the last [`PRESENT`] seconds, or if a source that does not depend on
+//! Users are said to get errors only if some did in the last [`PRESENT`](bellwether_core::status::PRESENT) seconds, or if a source that does not depend on
 //! requests says that they would.
 //!
 //! To add a cause, add a file that makes its [`Finding`]. An endpoint that a source takes out of service needs

@@ -41,7 +41,7 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     let is_comparable = |route: &Sp<Route>| {
         let addresses = route.matches.client_ip.as_ref();
         !out.has_errors_within(route.span)
-            && addresses.is_none_or(|list| !crate::address_files::has_file(list, &out.sources))
+            && addresses.is_none_or(|list| !crate::address_files::has_file(list))
     };
     let routes: Vec<(&Sp<Route>, BTreeSet<String>, bool)> = config
         .routes

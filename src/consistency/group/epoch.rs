@@ -207,21 +207,6 @@ pub enum NotAnEpoch {
     Number,
 }
 
-impl fmt::Display for NotAnEpoch {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::Form => "an epoch is a kind and a number, as in `raft_term;7`",
-            Self::Kind => {
-                "the kind of an epoch is one of etcd_election, etcd_key, k8s_lease, consul_lock, zookeeper, raft_term, \
-                 timeline, redis_lease, application, static, proxy, fleet_lease"
-            }
-            Self::Number => "the number of an epoch is one decimal number of 64 bits, or two with a dot between",
-        })
-    }
-}
-
-impl std::error::Error for NotAnEpoch {}
-
 impl FromStr for Epoch {
     type Err = NotAnEpoch;
 
@@ -287,8 +272,6 @@ pub(super) mod tests {
             let text = format!("raft_term;{number}");
             assert_eq!(text.parse::<Epoch>(), Err(NotAnEpoch::Number), "{text}");
         }
-        let message = NotAnEpoch::Kind.to_string();
-        assert!(EpochKind::ALL.iter().all(|kind| message.contains(kind.name())));
     }
 
     #[test]

@@ -735,7 +735,7 @@ mod tests {
                 match step {
                     0 => { hold.leaderless(&limits, at(now)); has_leader = false; }
                     1 => { hold.leader(at(now)); has_leader = true; }
-                    2 => if under_way > 0 { under_way -= 1; },
+                    2 => under_way -= u32::from(under_way > 0),
                     3 => if under_way > 0 { under_way -= 1; hold.failed(); },
                     4 => if let Some(body) = waiting.pop() { hold.left(body, HoldRefusal::WindowExceeded); },
                     5 => {

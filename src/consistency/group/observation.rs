@@ -48,8 +48,6 @@ pub enum ObservationSource {
     Dns,
     /// A beat that the endpoint pushed.
     Heartbeat,
-    /// A response to a request of a client.
-    Responses,
     /// A lease that the proxies replicate with Raft.
     Fleet,
 }
@@ -57,8 +55,6 @@ pub enum ObservationSource {
 /// Weight of a report, the lightest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Authority {
-    /// A report about another endpoint: a suggestion where to ask first, and nothing more.
-    Hint,
     /// The endpoint's own report.
     SelfClaim,
     /// The endpoint's own report, after it has asked its quorum.
@@ -158,10 +154,10 @@ impl Observation {
         known_at.plus(self.ttl)
     }
 
-    /// True if the report claims leadership and has enough weight to make a leader.
+    /// True if the report claims leadership.
     #[must_use]
     pub fn is_claim(&self) -> bool {
-        self.role == Role::Leader && self.authority > Authority::Hint
+        self.role == Role::Leader
     }
 
     /// True if the report comes from the endpoint itself.
@@ -174,7 +170,7 @@ impl Observation {
 impl ObservationSource {
     /// Number of sources.
     #[cfg(test)]
-    pub(crate) const COUNT: usize = 10;
+    pub(crate) const COUNT: usize = 9;
 
     /// Name in metrics and explanations.
     #[must_use]
@@ -188,7 +184,6 @@ impl ObservationSource {
             Self::RedisLease => "redis_lease",
             Self::Dns => "dns",
             Self::Heartbeat => "heartbeat",
-            Self::Responses => "responses",
             Self::Fleet => "fleet",
         }
     }
@@ -203,7 +198,6 @@ impl ObservationSource {
             | Self::KubernetesLease
             | Self::RedisLease
             | Self::Dns
-            | Self::Responses
             | Self::Fleet => false,
         }
     }
@@ -217,7 +211,6 @@ impl ObservationSource {
             }
             // A DNS name is a copy of a decision, as old as its caches.
             Self::HttpProbe | Self::GrpcProbe | Self::Heartbeat | Self::Dns => Authority::SelfClaim,
-            Self::Responses => Authority::Hint,
         }
     }
 }
@@ -227,7 +220,6 @@ impl Authority {
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
-            Self::Hint => "hint",
             Self::SelfClaim => "self_claim",
             Self::QuorumClaim => "quorum_claim",
             Self::Registry => "registry",
@@ -278,18 +270,8 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_is_no_claim() {
-        let mut said = Observation::new(Member(0), 0, ObservationSource::Responses, at(0));
-        said.role = Role::Leader;
-        assert!(!said.is_claim());
-        said.authority = Authority::SelfClaim;
-        assert!(said.is_claim());
-    }
-
-    #[test]
-    fn the_order_of_words_is_registry_quorum_self_hint() {
+    fn the_order_of_words_is_registry_quorum_self() {
         assert!(Authority::Registry > Authority::QuorumClaim);
         assert!(Authority::QuorumClaim > Authority::SelfClaim);
-        assert!(Authority::SelfClaim > Authority::Hint);
     }
 }

@@ -62,26 +62,6 @@ impl PositionType {
     /// Every type.
     pub(crate) const ALL: [Self; 3] = [Self::U64, Self::Lsn, Self::Vector];
 
-    /// Name in messages.
-    #[must_use]
-    pub(crate) const fn name(self) -> &'static str {
-        match self {
-            Self::U64 => "u64",
-            Self::Lsn => "lsn",
-            Self::Vector => "vector",
-        }
-    }
-
-    /// Example of a position of this type, for messages.
-    #[must_use]
-    pub(crate) const fn example(self) -> &'static str {
-        match self {
-            Self::U64 => "184467",
-            Self::Lsn => "16/B374D848 or 97500059720",
-            Self::Vector => "a=3,b=7",
-        }
-    }
-
     /// Parses a position of this type.
     ///
     /// # Errors
@@ -284,18 +264,6 @@ impl Vector {
     }
 }
 
-impl fmt::Display for NotAPosition {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::TooLong => write!(f, "a position of more than {MAX_TEXT} bytes is not accepted"),
-            Self::TooManyParts => write!(f, "a position of more than {MAX_PARTS} parts is not accepted"),
-            Self::Form(kind) => write!(f, "not a position of type `{}`: {}", kind.name(), kind.example()),
-        }
-    }
-}
-
-impl std::error::Error for NotAPosition {}
-
 /// Type for this byte of a token or file.
 pub(super) fn type_of(byte: u8) -> Result<PositionType, Malformed> {
     let known = PositionType::ALL.into_iter().find(|kind| *kind as u8 == byte);
@@ -348,7 +316,8 @@ pub(super) mod tests {
     use proptest::prelude::*;
 
     fn position(kind: PositionType, text: &str) -> Position {
-        kind.parse(text).unwrap_or_else(|error| panic!("{text}: {error}"))
+        kind.parse(text)
+            .unwrap_or_else(|error| panic!("{text}: {error:?}"))
     }
 
     #[test]
@@ -410,15 +379,9 @@ pub(super) mod tests {
             assert_eq!(
                 kind.parse(text),
                 Err(NotAPosition::Form(kind)),
-                "{} {text:?}",
-                kind.name()
+                "{kind:?} {text:?}"
             );
         }
-        let message = NotAPosition::Form(PositionType::Lsn).to_string();
-        assert_eq!(
-            message,
-            "not a position of type `lsn`: 16/B374D848 or 97500059720"
-        );
     }
 
     #[test]

@@ -124,8 +124,6 @@ impl Staleness {
 /// Knowledge about a group on which requests are routed.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct LeaderKnowledge {
-    /// Number of the list of members that indices refer to.
-    pub generation: u32,
     /// Leadership of the group.
     pub phase: GroupPhase,
     /// Time at which the phase began.

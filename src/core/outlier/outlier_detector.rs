@@ -150,8 +150,6 @@ pub struct Correlated {
     pub failing: usize,
     /// Number of endpoints.
     pub size: usize,
-    /// Largest number that may be out.
-    pub allowed: usize,
 }
 
 /// Results of a sweep.
@@ -329,11 +327,7 @@ impl Correlated {
             .count();
         let failing = failing + fallen;
         let many = failing > allowed.max(1) || (failing >= MANY && 2 * failing >= size);
-        many.then_some(Self {
-            failing,
-            size,
-            allowed,
-        })
+        many.then_some(Self { failing, size })
     }
 }
 

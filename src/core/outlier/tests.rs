@@ -518,11 +518,7 @@ fn scenario_13_five_of_ten_together_are_ejected_and_reported_once() {
         let report = fleet.sweep(&settings, now);
         raised.extend(report.correlated);
     }
-    let correlated = Correlated {
-        failing: 5,
-        size: 10,
-        allowed: 5,
-    };
+    let correlated = Correlated { failing: 5, size: 10 };
     assert_eq!(raised, [correlated], "it is told once");
     assert_eq!(fleet.out(), [0, 1, 2, 3, 4]);
     let quiet = at(70_000);

@@ -30,7 +30,6 @@ mod spiffe;
 mod tests;
 mod workload;
 
-use std::fmt;
 use std::io;
 use std::sync::Arc;
 
@@ -345,12 +344,6 @@ impl HandshakeFailure {
             E::ApplicationVerificationFailure => Self::NameNotAllowed,
             _ => Self::BadCertificate,
         }
-    }
-}
-
-impl fmt::Display for HandshakeFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.as_str())
     }
 }
 

@@ -153,7 +153,7 @@ impl AttemptSummary {
         attempt.grpc_status = self.grpc_status;
         attempt.reason = match self.trigger {
             // Their reason is that of any timeout.
-            Some(trigger @ (RetryTrigger::Silence | RetryTrigger::PerTryTimeout)) => trigger.as_str(),
+            Some(trigger @ (RetryTrigger::Silence | RetryTrigger::PerTryTimeout)) => trigger.name(),
             _ => self.reason.map_or("", Reason::name),
         };
     }

@@ -76,7 +76,7 @@ impl ListenerCounts {
             return 0;
         }
         // A connection with a request needs a second descriptor for its endpoint.
-        let affordable = u32::try_from(descriptor_limit().current / 2).unwrap_or(u32::MAX);
+        let affordable = u32::try_from(descriptor_limit() / 2).unwrap_or(u32::MAX);
         let in_listener = (listener.max_connections.unwrap_or(u32::MAX)).saturating_sub(self.connections());
         in_listener.min(affordable.saturating_sub(ALL_CONNECTIONS.load(Ordering::Relaxed)))
     }

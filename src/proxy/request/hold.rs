@@ -1,6 +1,6 @@
 //! A request's slot under the limit of its route or its cluster.
 //!
-//! The slot outlives a request that is given up, for as long as the server works on it ([`crate::forward::linger`]). So the
+//! The slot outlives a request that is given up, for as long as the server works on it (`forward/linger.rs`). So the
 //! request owns a [`Held`], which shares the [`Hold`] with such attempts.
 
 use std::cell::{Cell, RefCell};

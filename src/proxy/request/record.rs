@@ -47,7 +47,7 @@ impl RequestCx {
     /// Counts a retry that a rule has refused, and keeps the rule for the log.
     pub(crate) fn refuse_retry(&self, veto: RetryVeto) {
         self.metrics().retry_vetoed(self.worker.id, veto);
-        self.timeline.start().retry_refused = veto.as_str();
+        self.timeline.start().retry_refused = veto.name();
     }
 
     /// Occasion of the attempt that was counted last.

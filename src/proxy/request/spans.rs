@@ -230,7 +230,7 @@ fn cause(cx: &RequestCx, trace: &RequestTrace) -> &'static str {
     match trace.retry.take() {
         _ if cx.upstream.is_fallback && !was_fallback => "fallback",
         _ if trace.attempts.get() == 0 => "first",
-        Some(trigger) => trigger.as_str(),
+        Some(trigger) => trigger.name(),
         // The request counts copies only when they have ended.
         None if counted == cx.attempts => "hedge",
         None => "consistency",

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
-use bellwether_config::units::Cidr;
+use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use crate::backend::Scope;
@@ -38,7 +38,7 @@ pub fn node_addresses(node: &Value) -> Vec<String> {
         .iter()
         .map(|entry| &entry["address"]);
     let tunnels = TUNNELS.iter().map(|key| &node["metadata"]["annotations"][key]);
-    let block = |text: &Value| Some(allow::block(text.as_str()?)?.0);
+    let block = |text: &Value| allow::block(text.as_str()?);
     // Its tunnel and its bridge have the first two addresses of its pods' range.
     let ranges = allow::list(&node["spec"]["podCIDRs"]).iter().filter_map(block);
     let bridges = ranges.filter_map(|range| range.subnets(range.max_prefix_len() - 1).ok()?.next());
@@ -47,8 +47,8 @@ pub fn node_addresses(node: &Value) -> Vec<String> {
 }
 
 /// At most [`MAX_BLOCKS`] blocks that cover these. The closest are joined first, so one without neighbours stays as it is.
-pub(crate) fn covering(addresses: &BTreeSet<String>) -> Vec<Cidr> {
-    let mut blocks = Vec::from_iter(addresses.iter().filter_map(|text| Some(allow::block(text)?.0)));
+pub(crate) fn covering(addresses: &BTreeSet<String>) -> Vec<IpNet> {
+    let mut blocks = Vec::from_iter(addresses.iter().filter_map(|text| allow::block(text)));
     blocks.sort_unstable();
     // A bit of IPv4 is worth four of IPv6.
     for length in (0..32).rev() {
@@ -65,7 +65,7 @@ pub(crate) fn covering(addresses: &BTreeSet<String>) -> Vec<Cidr> {
             joined.is_some()
         });
     }
-    blocks.into_iter().map(Cidr).collect()
+    blocks.into_iter().collect()
 }
 
 impl Scope<'_, '_> {
@@ -90,15 +90,15 @@ impl Scope<'_, '_> {
 }
 
 /// The first address of each subnet that a pod may be in. Not every Node names the range of its pods, whose router it is.
-fn routers(pod: IpAddr) -> impl Iterator<Item = Cidr> {
+fn routers(pod: IpAddr) -> impl Iterator<Item = IpNet> {
     let lengths = if pod.is_ipv4() { 16..=26 } else { 48..=122 };
-    let subnets = std::iter::successors(Some(Cidr(pod.into())), |Cidr(subnet)| subnet.supernet().map(Cidr));
+    let subnets = std::iter::successors(Some(IpNet::from(pod)), |subnet| subnet.supernet());
     subnets
-        .filter(move |Cidr(subnet)| lengths.contains(&subnet.prefix_len()))
-        .filter_map(|Cidr(subnet)| subnet.subnets(subnet.max_prefix_len()).ok()?.nth(1).map(Cidr))
+        .filter(move |subnet| lengths.contains(&subnet.prefix_len()))
+        .filter_map(|subnet| subnet.subnets(subnet.max_prefix_len()).ok()?.nth(1))
 }
 
-fn remove(allow: &mut Value, nodes: &[Cidr]) {
+fn remove(allow: &mut Value, nodes: &[IpNet]) {
     if let Value::Object(entry) = allow {
         if let Some(blocks) = entry.get_mut("client_ip") {
             remove(blocks, nodes);
@@ -107,16 +107,16 @@ fn remove(allow: &mut Value, nodes: &[Cidr]) {
     }
     let mut kept = Vec::new();
     for item in allow::list(allow) {
-        let has_node = |Cidr(block): &Cidr| {
+        let has_node = |block: &IpNet| {
             nodes
                 .iter()
-                .any(|Cidr(node)| block.contains(node) || node.contains(block))
+                .any(|node| block.contains(node) || node.contains(block))
         };
         // A block of all addresses is meant to admit everybody.
         match item
             .as_str()
             .and_then(allow::block)
-            .filter(|block| block.0.prefix_len() > 0 && has_node(block))
+            .filter(|block| block.prefix_len() > 0 && has_node(block))
         {
             Some(block) => kept.extend(
                 AddressRules::difference(block, nodes)

@@ -1,6 +1,6 @@
 //! Lists of `allow` and `deny`, in which the first block with the client's address decides, as the blocks that are admitted.
 
-use bellwether_config::units::Cidr;
+use ipnet::IpNet;
 
 use crate::policy::allow;
 
@@ -8,15 +8,15 @@ use crate::policy::allow;
 const MAX_BLOCKS: usize = 50_000;
 
 #[derive(Clone, Default)]
-pub(crate) struct AddressRules(Vec<(bool, Cidr)>);
+pub(crate) struct AddressRules(Vec<(bool, IpNet)>);
 
-fn everybody() -> impl Iterator<Item = Cidr> {
+fn everybody() -> impl Iterator<Item = IpNet> {
     ["0.0.0.0/0", "::/0"].into_iter().filter_map(allow::block)
 }
 
 impl AddressRules {
     /// The parts of a block that are in none of `denied`.
-    pub(crate) fn difference(block: Cidr, denied: &[Cidr]) -> Vec<String> {
+    pub(crate) fn difference(block: IpNet, denied: &[IpNet]) -> Vec<String> {
         let rules = denied
             .iter()
             .map(|denied| (false, *denied))
@@ -58,16 +58,16 @@ impl AddressRules {
 }
 
 /// Halves a block until one rule decides about all of it.
-fn collect(Cidr(block): Cidr, rules: &[&(bool, Cidr)], admits_others: bool, admitted: &mut Vec<String>) {
+fn collect(block: IpNet, rules: &[&(bool, IpNet)], admits_others: bool, admitted: &mut Vec<String>) {
     let overlapping = rules
         .iter()
-        .filter(|(_, other)| other.0.contains(&block) || block.contains(&other.0));
+        .filter(|(_, other)| other.contains(&block) || block.contains(other));
     let rules: Vec<_> = overlapping.copied().collect();
     match rules.first() {
         _ if admitted.len() > MAX_BLOCKS => {}
-        Some((_, first)) if !first.0.contains(&block) => {
+        Some((_, first)) if !first.contains(&block) => {
             for half in block.subnets(block.prefix_len() + 1).into_iter().flatten() {
-                collect(Cidr(half), &rules, admits_others, admitted);
+                collect(half, &rules, admits_others, admitted);
             }
         }
         first if first.map_or(admits_others, |(is_allowed, _)| *is_allowed) => {

@@ -2,7 +2,7 @@
 
 use std::net::IpAddr;
 
-use bellwether_config::units::Cidr;
+use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use crate::yaml::{Keys, keys};
@@ -29,11 +29,11 @@ pub(crate) fn asks_for(allow: &Value, key: &str) -> bool {
 }
 
 /// Reads an address, or a block of them.
-pub(crate) fn block(text: &str) -> Option<Cidr> {
+pub(crate) fn block(text: &str) -> Option<IpNet> {
     text.parse()
         .or_else(|_| text.parse::<IpAddr>().map(Into::into))
         .ok()
-        .map(Cidr::canonical)
+        .map(bellwether_route::address_set::canonical)
 }
 
 /// `allow` as `tcp` has it; none if it has other conditions than addresses.
@@ -108,15 +108,15 @@ fn pair(a: &Keys, b: &Keys) -> Option<Keys> {
 
 /// Two blocks are either apart, or one is within the other.
 fn common_blocks(a: &Value, b: &Value) -> Option<Value> {
-    let blocks = |written: &Value| -> Option<Vec<Cidr>> {
+    let blocks = |written: &Value| -> Option<Vec<IpNet>> {
         list(written).iter().map(|text| block(text.as_str()?)).collect()
     };
     let (a, b) = (blocks(a)?, blocks(b)?);
-    let within = |inner: &[Cidr], outer: &[Cidr]| -> Vec<String> {
+    let within = |inner: &[IpNet], outer: &[IpNet]| -> Vec<String> {
         let inner = inner
             .iter()
-            .filter(|block| outer.iter().any(|other| other.0.contains(&block.0)));
-        inner.map(|block| block.0.trunc().to_string()).collect()
+            .filter(|block| outer.iter().any(|other| other.contains(*block)));
+        inner.map(|block| block.trunc().to_string()).collect()
     };
     let mut common = [within(&a, &b), within(&b, &a)].concat();
     common.sort();

@@ -105,7 +105,7 @@ fn add_value(blocks: &mut Blocks, path: &str, ty: &FieldType) {
             add_value(blocks, &format!("{path}.{ANY}"), inner);
         }
         FieldType::Off(inner) | FieldType::Many(inner) | FieldType::List(inner) => {
-            add_value(blocks, path, inner)
+            add_value(blocks, path, inner);
         }
         FieldType::Either(first, second) => {
             add_value(blocks, path, first);

@@ -131,8 +131,10 @@ fn with_cni_the_plugin_and_an_unprivileged_container_get_the_same_rules() {
     injector.enable_cni();
     let (files, _) = sidecar_files::round(&mut sidecar_files::translator(), "", None);
     let inject = |pod: &Value, key: &str| {
-        let mut facts = PodFacts::default();
-        facts.probe_key = Some(key.to_owned());
+        let facts = PodFacts {
+            probe_key: Some(key.to_owned()),
+            ..PodFacts::default()
+        };
         apply(
             pod,
             &injector.patch(pod, "shop", &files, &[], &facts).expect("a patch"),

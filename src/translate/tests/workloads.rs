@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_config::units::Cidr;
 use bellwether_translate::{Name, Translator};
+use ipnet::IpNet;
 use serde_json::{Value, json};
 
 use crate::support::{self, CONTROLLER, describe, edge, objects, translate};
@@ -94,8 +94,8 @@ endpoints: [{ addresses: [10.88.2.9], targetRef: { name: edge } }]",
             let address: std::net::IpAddr = address.parse().expect("an address");
             let words = files.values().flat_map(|text| text.split('"'));
             words
-                .filter_map(|word| word.parse().ok().map(Cidr))
-                .any(|block| block.0.contains(&address))
+                .filter_map(|word| word.parse::<IpNet>().ok())
+                .any(|block| block.contains(&address))
         };
         assert_eq!(
             ["10.0.0.7", "10.244.3.1", "10.9.2.99", "10.88.0.1"].map(admits),

@@ -10,7 +10,7 @@ mod blocked;
 mod control;
 mod early_end;
 mod frames;
-pub(crate) mod guard;
+pub mod guard;
 #[cfg(any(test, feature = "testing"))]
 pub mod laws;
 mod qpack;

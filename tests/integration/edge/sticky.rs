@@ -72,8 +72,8 @@ async fn a_client_keeps_its_endpoint_until_that_fails() {
     }
     proxy.reload(&config("true", [&b, &a])).await;
     assert_eq!(reached(&proxy, &cookie).await, "a");
-    a.stop();
-    crate::support::eventually("the endpoint is gone", || a.open() == 0).await;
+    // A client moves only once its endpoint refuses connections, and a port that is still closing resets them instead.
+    a.stopped().await;
     assert_eq!(visit(&proxy, &mut cookie).await, "b");
     let c = Upstream::named("c");
     proxy

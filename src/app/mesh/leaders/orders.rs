@@ -16,8 +16,10 @@ pub(super) async fn obey(shared: &SharedGroup, orders: &LeaderOrders) {
     let mut next = next_after(shared, 0).await;
     while let Some(order) = next {
         let work = async {
-            let mut receipt = Receipt::default();
-            receipt.order = order.id;
+            let mut receipt = Receipt {
+                order: order.id,
+                ..Receipt::default()
+            };
             match Box::pin(execute(order, orders)).await {
                 Ok(warnings) => receipt.warnings = warnings,
                 Err(error) => receipt.error = Some(error),

@@ -93,10 +93,12 @@ impl TrafficMeter {
     pub(super) fn report(&self, admin: &AdminContext) -> TrafficReport {
         let snapshot = admin.cell.load();
         let samples = self.samples.lock();
-        let mut report = TrafficReport::default();
-        report.has_verdicts = true;
-        report.seconds = samples.outbound.seconds();
-        report.outbound = samples.rows.values().map(|row| row.reported.clone()).collect();
+        let mut report = TrafficReport {
+            has_verdicts: true,
+            seconds: samples.outbound.seconds(),
+            outbound: samples.rows.values().map(|row| row.reported.clone()).collect(),
+            ..TrafficReport::default()
+        };
         let callers = admin.recorder.callers().into_iter();
         report.inbound = callers.filter_map(|caller| samples.inbound_row(caller)).collect();
         for (about, finding) in &samples.findings {

@@ -53,8 +53,10 @@ impl Readings {
     }
 
     pub(super) fn new_calls(&mut self, metrics: &Arc<CallMetrics>, key: &EdgeKey) -> Counts {
-        let mut now = Counts::default();
-        now.retries = metrics.retries();
+        let mut now = Counts {
+            retries: metrics.retries(),
+            ..Counts::default()
+        };
         let outcomes = &mut now.outcomes;
         for (failure, count) in metrics.failures() {
             let is_outside = key.addressed == Addressed::Outside;
@@ -123,8 +125,10 @@ impl Readings {
     }
 
     pub(super) fn new_connections(&mut self, cluster: &Arc<ClusterMetrics>) -> Counts {
-        let mut now = Counts::default();
-        now.retries = cluster.attempted_connects();
+        let mut now = Counts {
+            retries: cluster.attempted_connects(),
+            ..Counts::default()
+        };
         now.outcomes.failed = cluster.unserved_connections();
         now.outcomes.unreachable = now.outcomes.failed;
         now.outcomes.requests = cluster.successful_connects() + now.outcomes.failed;

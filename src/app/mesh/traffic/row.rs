@@ -43,16 +43,18 @@ impl LastFailures {
 
 impl Row {
     pub(super) fn new(key: &EdgeKey, now: Instant) -> Self {
-        let mut reported = Outbound::default();
-        reported.service = key.name.to_string();
-        reported.port = key.port;
-        reported.protocol = if key.is_http {
-            Protocol::Http
-        } else {
-            Protocol::Tcp
+        let reported = Outbound {
+            service: key.name.to_string(),
+            port: key.port,
+            protocol: if key.is_http {
+                Protocol::Http
+            } else {
+                Protocol::Tcp
+            },
+            addressed: key.addressed,
+            via: key.via.as_deref().map(str::to_owned),
+            ..Outbound::default()
         };
-        reported.addressed = key.addressed;
-        reported.via = key.via.as_deref().map(str::to_owned);
         Self {
             reported,
             backlog: Backlog::default(),

@@ -574,7 +574,6 @@ impl GroupState {
             lag: known.lag,
         });
         LeaderKnowledge {
-            generation: self.generation,
             phase: self.phase,
             since: self.phase_since,
             leader: self.leader.filter(|_| self.phase == GroupPhase::Steady),
@@ -684,8 +683,7 @@ impl GroupState {
             self.hear_claim(settings, &said, effects);
         }
         // A hint only tells which member to ask.
-        let hinted = Some(said.member).filter(|_| said.role == Role::Leader && !said.is_claim());
-        for hint in [said.leader_hint, hinted].into_iter().flatten() {
+        if let Some(hint) = said.leader_hint {
             let news = self.leader.is_none_or(|leader| leader.member != hint);
             if news && hint.index() < self.members.len() {
                 effects.push(Effect::Probe(hint));

@@ -391,17 +391,6 @@ fn a_token_of_another_proxy_deposes_a_leader_that_is_over() {
 }
 
 #[test]
-fn a_hint_raises_nothing() {
-    let mut scene = Scene::quorum();
-    scene.says_with_quorum(A, Role::Leader, term(5));
-    let mut hint = scene.observation(B, Role::Leader, term(99));
-    (hint.source, hint.authority) = (ObservationSource::Responses, Authority::Hint);
-    scene.hear(hint);
-    assert_eq!(scene.state.highest(), [Epoch::new(EpochKind::RaftTerm, 5)]);
-    assert_eq!(scene.leader(), Some(A));
-}
-
-#[test]
 fn a_registry_that_goes_back_fences_until_it_is_accepted() {
     let mut scene = Scene::registry();
     scene.registry_says(A, key(50));
@@ -638,15 +627,11 @@ fn a_quorum_is_believed_before_an_own_word() {
 #[test]
 fn a_hint_makes_no_leader_and_says_where_to_ask() {
     let mut scene = Scene::new();
-    let mut hint = scene.observation(B, Role::Leader, None);
-    (hint.source, hint.authority) = (ObservationSource::Responses, Authority::Hint);
-    scene.hear(hint);
-    assert_eq!(scene.leader(), None);
-    assert!(scene.probed(B));
     let mut said = scene.observation(A, Role::Follower, None);
     said.leader_hint = Some(C);
     scene.hear(said);
     assert!(scene.probed(C));
+    assert_eq!(scene.leader(), None);
 }
 
 #[test]
@@ -1368,7 +1353,7 @@ fn a_list_of_members_that_changes_keeps_what_is_known_of_those_who_stay() {
         before: vec![Some(B), None],
     });
     assert_eq!(scene.leader(), Some(A), "its place is another one");
-    assert_eq!(scene.state.view().generation, 7);
+    assert_eq!(scene.state.generation, 7);
     scene.hear(old);
     assert_eq!(scene.leader(), Some(A), "an answer about a place of the old list");
     assert_eq!(scene.state.highest(), [Epoch::new(EpochKind::RaftTerm, 4)]);
@@ -1410,7 +1395,6 @@ fn any_event() -> impl Strategy<Value = (u8, Member, Role, u64, u64, Authority)>
         1 => Just(Role::Candidate),
     ];
     let authority = prop_oneof![
-        Just(Authority::Hint),
         Just(Authority::SelfClaim),
         Just(Authority::QuorumClaim),
         Just(Authority::Registry),
@@ -1456,8 +1440,6 @@ proptest! {
                     said.authority = authority;
                     if authority == Authority::Registry {
                         said.source = ObservationSource::Etcd;
-                    } else if authority == Authority::Hint {
-                        said.source = ObservationSource::Responses;
                     }
                     said.sent_at = scene.now.minus(Duration::from_millis(millis % 1000));
                     scene.hear(said);

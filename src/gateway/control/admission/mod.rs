@@ -175,9 +175,11 @@ impl Admission {
             .flat_map(|(_, entries)| entries.clone())
             .collect();
         let pod = json!(request.object);
-        let mut facts = PodFacts::default();
-        // The API server draws it at random for each review.
-        facts.probe_key = Some(request.uid.clone());
+        let mut facts = PodFacts {
+            // The API server draws it at random for each review.
+            probe_key: Some(request.uid.clone()),
+            ..PodFacts::default()
+        };
         if matches!(pod["spec"]["dnsPolicy"].as_str(), Some("Default" | "None")) {
             let address = self.service_address().await;
             facts.controller = Some(address.ok_or("with this dnsPolicy a pod needs the cluster IP of the controller's Service, which cannot be read now")?);

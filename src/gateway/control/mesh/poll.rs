@@ -34,8 +34,10 @@ pub(super) fn texts(files: &mesh::Files) -> Files {
 impl Translated {
     /// With its hash.
     fn own(&self, pod: &Pod, poll: &Poll) -> (u64, Own) {
-        let mut own = Own::default();
-        own.pod = serde_json::json!(pod);
+        let mut own = Own {
+            pod: serde_json::json!(pod),
+            ..Own::default()
+        };
         // An unsupported sidecar gets no root file, so a new pod does not start. One that runs still gets certificates,
         // endpoints and access rules, because withholding them would cause an outage and leave revoked callers admitted.
         let files = match unsupported_version(&poll.report) {
@@ -162,9 +164,11 @@ impl Mesh {
             .as_ref()
             .zip(view.translated.as_ref())
             .ok_or_else(not_ready)?;
-        let mut answer = Answer::default();
-        answer.replica = Some(self.address);
-        answer.is_cut_off = self.health.is_cut_off();
+        let mut answer = Answer {
+            replica: Some(self.address),
+            is_cut_off: self.health.is_cut_off(),
+            ..Answer::default()
+        };
         // With an old view, this replica must not take back what another one has said.
         if !answer.is_cut_off || trust.signer.hash == poll.signer {
             answer.signer = Some(trust.signer.hash);
@@ -198,16 +202,17 @@ impl Mesh {
             "spiffe://{}/ns/{}/sa/{}",
             self.options.trust_domain, holder.namespace, holder.account
         );
-        let mut issued = Issued::default();
-        issued.chain = trust.signer.sign(request, &id, now, lifetime).map_err(|error| {
+        let chain = trust.signer.sign(request, &id, now, lifetime).map_err(|error| {
             (
                 StatusCode::BAD_REQUEST,
                 format!("cannot sign the request: {error}"),
             )
         })?;
-        issued.ticket = self.tickets.issue(holder, now + lifetime);
-        // Earlier by up to a tenth, so that pods which began together drift apart.
-        issued.renew_seconds = seconds / 3 - xxh3_64(request.as_bytes()) % (seconds / 30);
-        Ok(issued)
+        Ok(Issued {
+            chain,
+            ticket: self.tickets.issue(holder, now + lifetime),
+            // Earlier by up to a tenth, so that pods which began together drift apart.
+            renew_seconds: seconds / 3 - xxh3_64(request.as_bytes()) % (seconds / 30),
+        })
     }
 }

@@ -208,7 +208,7 @@ impl Forwarding<'_> {
         }
     }
 
-    /// Asks [`RetryState::decide`] about another attempt. Returns the pause before it.
+    /// Asks `RetryState::decide` about another attempt. Returns the pause before it.
     fn decide(
         &mut self,
         cx: &RequestCx,

@@ -26,7 +26,7 @@ impl Default for Resolver {
     }
 }
 
-/// Result of one lookup, before it becomes an [`SourceAnswer`].
+/// Result of one lookup, before it becomes an `SourceAnswer`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum LookupResult<T> {
     Found(Vec<T>, Option<Duration>),

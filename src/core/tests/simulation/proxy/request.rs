@@ -753,7 +753,7 @@ impl Sim {
                 if let RetryTarget::Other { .. } = target {
                     request.tried.push(endpoint);
                     self.stats.retries += 1;
-                    let why = trigger.as_str();
+                    let why = trigger.name();
                     self.note(Note::Retry { request: id, why });
                 }
                 request.target = Some(target);
