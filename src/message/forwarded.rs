@@ -44,17 +44,8 @@ struct NetworkSet {
     files: Vec<AddressFile>,
 }
 
-/// `==` of prefix-trie 0.8.4 stops at the end of the shorter set.
-impl PartialEq for NetworkSet {
-    fn eq(&self, other: &Self) -> bool {
-        self.fixed.iter().eq(other.fixed.iter()) && self.files == other.files
-    }
-}
-
-impl Eq for NetworkSet {}
-
 /// Networks whose forwarding fields are accepted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default)]
 pub struct TrustedProxies {
     /// None if there are none.
     networks: Option<Box<NetworkSet>>,

@@ -1,6 +1,6 @@
 //! Questions of a request to the store that proxies share: its rate limits, and the session of a client that keeps no token.
 //!
-//! Each question has [`WITHIN`](bellwether_remote::fleet::link::WITHIN) for its answer. Then the rate limits of this proxy decide alone,
+//! Each question has the time `WITHIN` of `remote/fleet/link.rs` for its answer. Then the rate limits of this proxy decide alone,
 //! and a read goes to the leader, because nobody can say what its client has seen; or, with `on_loss: reject`, the request is refused.
 
 use std::rc::Rc;
