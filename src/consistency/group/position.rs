@@ -86,7 +86,7 @@ impl PositionType {
 impl Position {
     /// Type of the position.
     #[must_use]
-    pub(crate) const fn kind(&self) -> PositionType {
+    pub const fn kind(&self) -> PositionType {
         match self {
             Self::U64(_) => PositionType::U64,
             Self::Lsn(_) => PositionType::Lsn,
@@ -107,7 +107,7 @@ impl Position {
 
     /// Least position that covers both; `None` for positions of different types.
     #[must_use]
-    pub(crate) fn join(&self, other: &Self) -> Option<Self> {
+    pub fn join(&self, other: &Self) -> Option<Self> {
         match (self, other) {
             (Self::U64(a), Self::U64(b)) => Some(Self::U64(*a.max(b))),
             (Self::Lsn(a), Self::Lsn(b)) => Some(Self::Lsn(*a.max(b))),

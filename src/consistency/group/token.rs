@@ -438,7 +438,7 @@ pub const DOMAIN: &[u8] = b"bellwether session token\0";
 pub const MAC: usize = 16;
 
 /// Largest size of a token, in bytes before base64.
-pub(crate) const MAX_BYTES: usize = 1024;
+pub const MAX_BYTES: usize = 1024;
 
 /// Longest text of a token; longer ones are not decoded.
 pub(crate) const MAX_TEXT: usize = MAX_BYTES.div_ceil(3) * 4;

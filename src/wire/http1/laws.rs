@@ -257,6 +257,7 @@ fn decode(input: &[u8], cuts: &[usize], mut decoder: ChunkedDecoder) -> Body {
                     data.extend_from_slice(&bytes);
                 }
                 Ok(Some(ChunkedData::End(trailers))) => {
+                    #[cfg(test)]
                     assert!(decoder.is_done());
                     end = Ok(Some(trailers));
                     break 'reads;

@@ -140,7 +140,11 @@ fn settings(u: &mut Unstructured<'_>, regexes: bool) -> Result<MatchSettings> {
         });
     }
     if u.ratio(1, 16)? {
-        wanted.client_ip.push("10.0.0.0/8".parse().expect("a network"));
+        wanted
+            .client_ip
+            .push(bellwether_route::addresses::Addresses::Fixed(
+                "10.0.0.0/8".parse().expect("a network"),
+            ));
     }
     Ok(wanted)
 }
