@@ -93,6 +93,20 @@ impl CommandFailure {
     }
 }
 
+/// Reads a token file. A token that cannot be sent in a header would otherwise look like a proxy that does not respond.
+fn token_in(path: &Path) -> Result<String, CommandFailure> {
+    let failure =
+        |why: String| CommandFailure::new(4, format!("error: the token file {} {why}\n", path.display()));
+    let bytes = std::fs::read(path).map_err(|error| failure(format!("cannot be read: {error}")))?;
+    let token = text::lossy(&bytes).trim().to_owned();
+    match header::HeaderValue::from_str(&token) {
+        Ok(_) => Ok(token),
+        Err(_) => Err(failure(
+            "must contain only the token, on one line and in UTF-8".to_owned(),
+        )),
+    }
+}
+
 impl AdminClient {
     /// Determines the address, the token and the TLS settings.
     ///
@@ -104,16 +118,7 @@ impl AdminClient {
             None => Self::of_config(args)?,
         };
         if let Some(path) = &args.admin_token_file {
-            let token = std::fs::read(path).map_err(|error| {
-                CommandFailure::new(
-                    4,
-                    format!(
-                        "error: the token file {} cannot be read: {error}\n",
-                        path.display()
-                    ),
-                )
-            })?;
-            client.token = Some(text::lossy(&token).trim().to_owned());
+            client.token = Some(token_in(path)?);
         } else if let Some(token) = std::env::var("BELLWETHER_ADMIN_TOKEN")
             .ok()
             .filter(|token| !token.is_empty())
@@ -561,5 +566,22 @@ mod tests {
             (refused.code, &*refused.text),
             (1, "error: no\n  = help: ask later\n")
         );
+    }
+
+    #[test]
+    fn a_token_file_that_cannot_be_sent_is_named() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let read = |content: &[u8]| {
+            std::fs::write(&file, content).unwrap();
+            token_in(file.path()).map_err(|failure| failure.text)
+        };
+        assert_eq!(read(b"\xff\xfea\0b\0\r\0\n\0").as_deref(), Ok("ab"));
+        for content in [&b"a\0b\0"[..], b"a\nb\n"] {
+            assert!(
+                read(content)
+                    .unwrap_err()
+                    .contains(&*file.path().to_string_lossy())
+            );
+        }
     }
 }
