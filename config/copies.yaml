@@ -12,7 +12,7 @@ routes:
 clusters:
   caches:
     endpoints: [127.0.0.1:6081, 127.0.0.1:6082]
-    replicate: { max_late: 16MiB }
+    replicate: { late: late, max_late: 16MiB }
   metrics:
     endpoints: [127.0.0.1:8086, 127.0.0.1:8087]
     replicate: { late: late }

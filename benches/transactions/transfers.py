@@ -53,7 +53,7 @@ def routes() -> list[dict[str, Any]]:
     ]
     transaction = {"together": True, "deadline": "5s", "wait": "300ms", "steps": steps}
     direct = [{"name": name, "match": {"host": name}, "cluster": name} for name in BANKS]
-    return [{"name": "transfer", "match": {"path": "/transfers"}, "transaction": transaction}, *direct]
+    return [{"name": "transfer", "match": {"method": "POST", "path": "/transfers"}, "transaction": transaction}, *direct]
 
 
 class Client:
@@ -93,7 +93,7 @@ class Client:
             else:
                 # Some transfers are sent twice, as by a client that has missed the response.
                 for _ in range(self.dice.choice((1, 1, 2))):
-                    status = self.send("POST", "/transfers", {"idempotency-key": key}, legs)
+                    status = self.send("POST", "/transfers", {"idempotency-key": key, "prefer": "respond-async"}, legs)
                     told[key] = 200 if told.get(key) == 200 else status
             time.sleep(0.02)
         return told

@@ -6,6 +6,7 @@
 
 mod accept_queue;
 pub mod active_breaker;
+mod backups;
 mod bulkhead;
 pub mod connect;
 pub mod drill;
@@ -128,12 +129,9 @@ pub struct Ask<'a> {
 
 impl Ask<'_> {
     fn admits(&self, index: usize) -> bool {
-        is_among(self.among, index)
+        self.among
+            .is_none_or(|among| among.contains(Member(u16::try_from(index).unwrap_or(u16::MAX))))
     }
-}
-
-fn is_among(among: Option<&Set>, index: usize) -> bool {
-    among.is_none_or(|among| among.contains(Member(u16::try_from(index).unwrap_or(u16::MAX))))
 }
 
 impl Cluster {
@@ -317,7 +315,8 @@ impl Cluster {
     }
 
     /// Picks the endpoint for the next attempt. An ejected endpoint whose probe is due comes first if the attempt may fail
-    /// ([`AttemptNeeds::probing`]), because nothing else brings it back. A write goes to no standby.
+    /// ([`AttemptNeeds::probing`]), because nothing else brings it back. A write goes to no standby, and to no backup while a
+    /// main endpoint serves.
     ///
     /// # Errors
     /// The reason why no endpoint was picked.
@@ -340,6 +339,7 @@ impl Cluster {
             cluster: self,
             ask,
             operation,
+            now,
             // Ordering: Relaxed; a hint that the next tick sets right.
             guard: ask.guard.filter(|_| self.state.any_shut.load(Ordering::Relaxed)),
         };
@@ -355,11 +355,11 @@ impl Cluster {
         })
     }
 
-    /// True if a request could go to an endpoint other than `index` that it has not `tried` and that accepts connections.
-    pub fn has_other(&self, index: usize, tried: &[u32], among: Option<&Set>) -> bool {
+    /// True if a request could go to an endpoint other than `index` that it has not tried and that accepts connections.
+    pub fn has_other(&self, index: usize, operation: Operation, ask: &Ask<'_>, now: Moment) -> bool {
         let can_serve = |(index, endpoint): (usize, &Endpoint)| {
             endpoint.weight > 0
-                && is_among(among, index)
+                && self.allows(index, operation, ask, now)
                 && pick::can_serve(
                     endpoint.state.availability(),
                     &endpoint.state.last_response,
@@ -384,8 +384,8 @@ impl Cluster {
                 && group.is_some_and(|group| group <= reach)
                 && !(spares_unhealthy
                     && pick::is_unhealthy(endpoint.state.availability(), self.ejects_as_written()))
-                && !tried.contains(&index_of(other))
-                && is_among(among, other)
+                && !ask.tried.contains(&index_of(other))
+                && self.allows(other, operation, ask, now)
         })
     }
 
@@ -468,6 +468,7 @@ struct ClusterCandidates<'a> {
     cluster: &'a Cluster,
     ask: &'a Ask<'a>,
     operation: Operation,
+    now: Moment,
     /// Index of the breaker to ask; `None` while no breaker can refuse.
     guard: Option<usize>,
 }
@@ -510,11 +511,11 @@ impl pick::Candidates for ClusterCandidates<'_> {
     }
 
     fn is_tried(&self, index: usize) -> bool {
-        self.ask.tried.contains(&index_of(index)) || !self.ask.admits(index)
+        self.ask.tried.contains(&index_of(index)) || !self.is_allowed(index)
     }
 
     fn is_allowed(&self, index: usize) -> bool {
-        self.ask.admits(index)
+        self.cluster.allows(index, self.operation, self.ask, self.now)
     }
 
     /// True if the endpoint is at its limit, including one that it has asked for itself.

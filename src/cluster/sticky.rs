@@ -16,15 +16,20 @@ impl Endpoint {
             .removers()
             .any(|source| source == OpinionSource::Agent || availability.is_down_by(source))
     }
-
-    /// True if a client that another endpoint has served keeps its cookie for this one, which has its session.
-    pub fn keeps_its_clients(&self) -> bool {
-        !self.is_out_for_cookies() && self.state.last_response.reachability() == Reachability::Accepts
-    }
 }
 
 impl Cluster {
+    /// True if a client that another endpoint has served keeps its cookie for this one, which has its session.
+    pub fn keeps_its_clients(&self, index: usize, now: Moment) -> bool {
+        self.endpoints.get(index).is_some_and(|endpoint| {
+            !endpoint.is_out_for_cookies()
+                && endpoint.state.last_response.reachability() == Reachability::Accepts
+                && !self.is_outranked(index, None, now)
+        })
+    }
+
     /// Like [`Cluster::enter`], at one endpoint. None if that endpoint is out or full, so that the request has to go elsewhere.
+    /// A backup keeps no clients once a main endpoint serves, because nobody else would see their writes.
     pub fn enter_at(
         &self,
         index: usize,
@@ -33,6 +38,7 @@ impl Cluster {
     ) -> Option<Result<(Option<ClusterSeat>, Picked), NoPick>> {
         let endpoint = self.endpoints.get(index)?;
         if endpoint.is_out_for_cookies()
+            || (ask.among.is_none() && self.is_outranked(index, ask.guard, now))
             || matches!(endpoint.forecast(ask.guard, now), AdmissionForecast::Shut(_))
             || endpoint.state.load.in_flight() >= endpoint.state.asked_at_most()
         {

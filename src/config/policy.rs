@@ -133,8 +133,8 @@ object! {
         fault: Sp<Option<Arc<Fault>>> = "off" for tenants;
         /// How reads are told from writes, so that writes reach the leader. By default, the HTTP method decides.
         operation: Sp<Arc<Operation>> = "auto" for tenants;
-        /// How fresh the data of a read must be, if the cluster has a `leader`. For a cluster with `replicate.versions`, the default is `strong`.
-        consistency: Sp<Arc<Consistency>> = "eventual" for tenants;
+        /// How fresh the data of a read must be, if the cluster has a `leader`. By default, the leader serves all reads. For a cluster with `replicate.versions`, the default is `strong`.
+        consistency: Sp<Arc<Consistency>> = "leader" for tenants;
         /// Delays the response to a write until this many replicas have the write too. With `off`, the client waits only for the leader, or for a majority of the endpoints in a cluster with `replicate`.
         ack: Sp<Option<Ack>> = "off" for tenants;
         /// How important the route's requests are. In an overload, lower priorities are shed first.
@@ -184,10 +184,10 @@ object! {
         num_retries: Sp<u32> = "1" in (0, 10) for tenants;
         /// The failures to retry. You can also list `per_try_timeout`, `5xx`, `not_leader`, an HTTP status, or a gRPC status such as `grpc:unavailable`. `5xx`, `gateway_error` and `reset` each include failed connections, resets and an explicit `per_try_timeout`. By default, any other failure is also retried if its endpoint has failed recently and another has not.
         retry_on: Sp<Many<RetryCause>> = "[connect_failure, refused_stream, reset, gateway_error]" for tenants;
-        /// The methods that may be retried: `idempotent`, `all` or a list. A request that reached no endpoint is retried whatever its method. With a `leader`, only reads are retried by default, because a repeated PUT could overwrite another client's write.
+        /// The methods that may be retried: `idempotent`, `all` or a list. A request that reached no endpoint is retried whatever its method, and a write with a precondition such as `If-Match` only then. With a `leader`, only reads are retried by default, because a repeated PUT could overwrite another client's write.
         methods: Sp<Many<MethodSet>> = "[idempotent]" as "idempotent; reads only if the cluster has a `leader`" for tenants;
-        /// A request that has this header is treated as idempotent, whatever its method.
-        idempotency_key_header: Sp<HeaderName> = "idempotency-key" as "Idempotency-Key" for tenants;
+        /// The header by which your service recognises a repeated request, such as `Idempotency-Key`. A request that has it is treated as idempotent, whatever its method, so set this only if the service honours the header.
+        idempotency_key_header: Sp<Option<HeaderName>> = "off" for tenants;
         /// The time limit for each attempt. If `retry_on` includes `per_try_timeout`, `auto` divides the remaining time evenly among the remaining attempts.
         per_try_timeout: Sp<Option<WordOr<Auto, Duration>>> = "auto" in (1, u32::MAX) for tenants;
         /// How long to wait before each retry.
@@ -282,7 +282,7 @@ object! {
 object! {
     /// A [fallback](resilience.md#fallbacks) answers requests that the route's own cluster cannot serve, from a backup cluster or with a fixed response such as an [error page](edge.md#error-pages).
     Fallback = "fallback" {
-        /// The [failures](resilience.md#fallbacks) that trigger the fallback. `proxy_error` covers the proxy's own 5xx errors, but no response from the service. You can also list statuses, such as `404` or `5xx`, to replace those responses with `direct_response` as an error page.
+        /// The [failures](resilience.md#fallbacks) that trigger the fallback. `proxy_error` covers the proxy's own 5xx errors, but no response from the service. Unless you set this explicitly, a write that a serving cluster fails or has no room for does not go to the backup `cluster`. You can also list statuses, such as `404` or `5xx`, to replace those responses with `direct_response` as an error page.
         when: Sp<Many<StatusOr<FallbackWhen>>> = "[breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted]" as "breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted" for tenants;
         /// Which clients get the error page for a status in `when`. `browsers` means those whose `Accept` header names `text/html`.
         clients: Sp<PageClients> = "browsers";
@@ -350,7 +350,7 @@ object! {
     OperationGrpc = "operation.grpc", short descriptor_set {
         /// The methods that only read, as `package.Service/Method`. `package.Service/*` covers all of a service's methods that are not listed by name.
         read_methods: Sp<Many<GrpcMethod>> = "[]" for tenants;
-        /// The methods that write but are safe to repeat. They are retried if the request has an idempotency key.
+        /// The methods that write but are safe to repeat. They are routed as writes, and retried only as far as `retry` allows.
         idempotent_methods: Sp<Many<GrpcMethod>> = "[]" for tenants;
         /// A file generated by `protoc --include_imports --descriptor_set_out`. Methods that are in neither list are classified by their `idempotency_level` option in this file.
         descriptor_set: Option<Sp<FilePath>> = none;
@@ -386,8 +386,8 @@ object! {
 object! {
     /// Replicas can lag behind their leader, so a route's consistency level defines how fresh the data of a read must be. The guide [compares the levels](primary-replica.md#choose-a-consistency-level). As a shorthand, you can give just the value of `policy`.
     Consistency = "consistency", short policy {
-        /// The consistency level. `eventual` accepts any lag, and `bounded_staleness` up to `max_staleness`. `monotonic` never shows a client older data than it has seen, and `read_your_writes` also shows it its own writes. `leader` reads from the leader. `strong` is linearizable, and is a configuration error if the service cannot provide that.
-        policy: Sp<ConsistencyPolicy> = "eventual" as "eventual; `leader` for routes to consul, vault, rqlite, webdis and orchestrator" for tenants;
+        /// The consistency level. `eventual` accepts any lag, and `bounded_staleness` up to `max_staleness`. `monotonic` never shows a client older data than it has seen, and `read_your_writes` also shows it its own writes. `leader` reads from the leader. `strong` is linearizable, and is a configuration error if the service cannot provide that. If you name no level, `max_staleness` selects `bounded_staleness`, and `read_from` or `mode: ap` selects `eventual`.
+        policy: Sp<ConsistencyPolicy> = "leader" as "leader, unless another setting asks for replicas" for tenants;
         /// What matters more when the level cannot be met. With `cp` (consistency), the read waits or fails. With `ap` (availability), it gets the data that is available, marked with `x-bellwether-consistency: degraded`.
         mode: Sp<CapPreference> = "cp" for tenants;
         /// Which of the endpoints that meet the level serve reads. `replica_preferred` and `leader_preferred` use the other role only if necessary, `replica` selects only replicas, and `any` treats all alike.

@@ -1,18 +1,22 @@
 //! Replication by the proxy, as written.
 
 use super::table::{Many, Map, Sp, object, words};
-use super::units::{ConfigAddress, OutputPath, Secret, Size};
+use super::units::{ConfigAddress, OutputPath, Secret, Size, WordOr};
 
 words! {
     /// Values that a register keeps after concurrent writes, or that a read returns.
     KeptVersions: "choice", "choices" { Latest = "latest", All = "all" }
 }
+words! {
+    /// Storage of late writes other than a directory.
+    LateStore: "store", "stores" { Memory = "memory" }
+}
 
 object! {
-    /// [Write replication](replication.md) copies every write to all endpoints, for services that have no replication of their own. Set it to `true` to use the defaults.
+    /// [Write replication](replication.md) copies every write to all endpoints, for services that have no replication of their own. Set either `late` or `versions`.
     Replicate = "replicate", short_true true {
-        /// A directory on a local disk for the writes that have not yet reached every endpoint, so that they survive a restart of the proxy.
-        late: Option<Sp<OutputPath>> = none as "in memory";
+        /// A directory on a local disk for the writes that have not yet reached every endpoint, so that they survive a restart of the proxy. With `memory`, a restart loses them. It is required unless you set `versions`.
+        late: Option<Sp<WordOr<LateStore, OutputPath>>> = none;
         /// The maximum size of the undelivered writes for one endpoint. Beyond it, writes are dropped, and the endpoint is marked as incomplete until you repair it.
         max_late: Option<Sp<Size>> = none as "1GiB; 64MiB in memory";
         /// Treats each path as a versioned value (a *register*) that is written to and read from a majority of the endpoints. With `latest`, the last write wins, and with `all`, conflicting writes are all kept.

@@ -72,7 +72,7 @@ object! {
         deadline: Sp<Duration> = "30s" in (1, u32::MAX);
         /// How long a `do` with an unknown outcome is repeated if its `undo` needs the response. Your services must remember idempotency keys for longer than this.
         repeat_for: Sp<Duration> = "1h" in (1, u32::MAX);
-        /// How long the client waits for the result. It then gets 202, and the transaction continues in the background.
+        /// How long a client that sends `Prefer: respond-async` waits for the result before it gets 202. Other clients wait for the result, and get 504 if there is none 30 s after the `deadline`.
         wait: Sp<Duration> = "10s";
         /// The request attributes that identify a client, besides any user that `allow` has verified, so that each client has its own idempotency keys. Do not use a token that gets renewed, or a repeated request can run twice.
         caller: Sp<Many<HashKey>> = "tls_peer";

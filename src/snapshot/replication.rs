@@ -19,9 +19,9 @@ use crate::step_route::StepRoutes;
 use crate::{Action, ClusterId, Copies, Snapshot, Target, WriteAck, traces};
 use bellwether_cluster::Cluster;
 use bellwether_config::policy::{ConsistencyPolicy, Policy};
-use bellwether_config::replicate::{KeptVersions, Replicate};
+use bellwether_config::replicate::{KeptVersions, LateStore, Replicate};
 use bellwether_config::route::Route;
-use bellwether_config::units::{ConfigAddress, Secret};
+use bellwether_config::units::{ConfigAddress, Secret, WordOr};
 use bellwether_config::{Many, Sp};
 use bellwether_consistency::copies::{self, CopyStatus, CopyVerdict, IncompleteCause};
 use bellwether_consistency::group::{Member, Set};
@@ -423,7 +423,10 @@ fn mode(
     members: &[Arc<str>],
     cx: &mut CompileContext<'_>,
 ) -> ReplicationMode {
-    let folder = written.late.as_ref().map(|late| late.path.clone());
+    let folder = written.late.as_ref().and_then(|late| match &late.value {
+        WordOr::Value(folder) => Some(folder.path.clone()),
+        WordOr::Word(LateStore::Memory) => None,
+    });
     let usual = if folder.is_some() { 1 << 30 } else { 64 << 20 };
     match &written.versions {
         None => ReplicationMode::Copies {

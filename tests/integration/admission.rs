@@ -838,6 +838,26 @@ async fn a_route_falls_back_to_another_cluster() {
 }
 
 #[tokio::test]
+async fn a_write_falls_back_only_if_its_cluster_is_down_or_when_is_explicit() {
+    let (locked, spare) = (Upstream::answers(503, "locked"), Upstream::answers(200, "spare"));
+    let config = falling_back("", "", locked.address(), spare.address());
+    let by_default = proxy(&config).await;
+    let explicit =
+        proxy(&config.replace("cluster: spare }", "cluster: spare, when: retry_exhausted }")).await;
+    assert_eq!(ask(by_default.web(), "PUT", "/", "", b"2").await.text(), "locked");
+    assert_eq!(ask(explicit.web(), "PUT", "/", "", b"2").await.text(), "spare");
+    for (method, fields) in [("PUT", "if-match: *\r\n"), ("POST", "idempotency-key: 1\r\n")] {
+        assert_eq!(
+            ask(explicit.web(), method, "/", fields, b"2").await.text(),
+            "locked"
+        );
+    }
+    locked.stop();
+    locked.stopped().await;
+    assert_eq!(ask(by_default.web(), "PUT", "/", "", b"2").await.text(), "spare");
+}
+
+#[tokio::test]
 async fn an_open_breaker_and_a_full_cluster_are_reasons_to_fall_back() {
     let (bad, spare) = (Upstream::answers(500, "bad"), Upstream::answers(200, "spare"));
     let route = "    retry: off\n    circuit_breaker: { min_requests: 2, open_duration: 50s }\n";
@@ -882,7 +902,9 @@ async fn the_cluster_of_a_fallback_is_not_blamed_for_the_failure_of_the_first() 
 #[tokio::test]
 async fn a_fallback_gets_the_time_that_the_first_cluster_has_used_up() {
     let (slow, spare) = (Upstream::stalls(), Upstream::answers(200, "spare"));
-    let config = falling_back("    timeout: 200ms\n", "", slow.address(), spare.address());
+    let route =
+        "    timeout: 200ms\n    operation: read\n    retry: { idempotency_key_header: Idempotency-Key }\n";
+    let config = falling_back(route, "", slow.address(), spare.address());
     let proxy = proxy(&config).await;
     assert_eq!(get(proxy.web(), "/").await.text(), "spare");
     // But no more than the client itself is ready to wait.

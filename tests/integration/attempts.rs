@@ -542,7 +542,7 @@ async fn scenario_24_a_write_is_sent_once_unless_it_says_that_it_may_be_sent_aga
     let resets = Upstream::resets();
     let fine = Upstream::named("fine");
     let config = with(
-        "    circuit_breaker: off\n",
+        "    circuit_breaker: off\n    retry: { idempotency_key_header: Idempotency-Key }\n",
         IN_TURN,
         &[resets.address(), fine.address()],
     );

@@ -145,6 +145,45 @@ async fn a_standby_takes_over_from_a_failing_primary_and_gives_back() {
 }
 
 #[tokio::test]
+async fn a_standby_gets_no_write_while_the_primary_serves() {
+    let primaries = [
+        Upstream::answers(503, "locked"),
+        Upstream::resets(),
+        Upstream::stalls(),
+    ];
+    let hedged = "    timeout: 500ms\n    hedge: { delay: 10ms, budget: 100%, methods: [GET, PUT] }\n";
+    for (primary, route) in primaries.iter().zip(["", "", hedged]) {
+        let standby = Upstream::named("standby");
+        let proxy = proxy(&with_standby(route, primary.address(), standby.address())).await;
+        assert!(ask(proxy.web(), "PUT", "/", "", b"2").await.status > 500);
+        assert_eq!(standby.requests(), 0);
+        assert_eq!(get(proxy.web(), "/").await.text(), "standby");
+        primary.stop();
+        primary.stopped().await;
+        assert_eq!(ask(proxy.web(), "PUT", "/", "", b"2").await.text(), "standby");
+    }
+}
+
+#[tokio::test]
+async fn a_sticky_client_leaves_the_standby_when_the_primary_serves() {
+    let primary = Application::new("primary", State::Unavailable);
+    let standby = Application::new("standby", State::Well);
+    let config = with_standby("", primary.address(), standby.address()) + "    sticky: true\n";
+    let proxy = proxy(&config).await;
+    let first = get(proxy.web(), "/").await;
+    assert_eq!(first.text(), "standby");
+    let cookie = first
+        .fields
+        .get("set-cookie")
+        .and_then(|value| value.split(';').next());
+    let cookie = format!("cookie: {}\r\n", cookie.expect("a cookie"));
+    primary.set(State::Well);
+    let write = ask(proxy.web(), "PUT", "/", &cookie, b"2").await;
+    assert_eq!(write.text(), "primary");
+    assert!(write.fields.has("set-cookie"));
+}
+
+#[tokio::test]
 async fn trials_of_an_ejected_endpoint_cost_no_request_and_repeat_no_success() {
     let (good, bad) = (
         Application::new("good", State::Well),
@@ -546,25 +585,27 @@ async fn a_connection_waits_for_the_only_endpoint_to_restart() {
 }
 
 #[tokio::test]
-async fn a_connection_whose_bytes_could_hide_its_end_does_not_wait() {
-    let away = stopped().await;
-    let config = format!(
-        "listeners:\n  web: {{ address: 127.0.0.1:0, tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [\"{}\"] }}\n",
-        away.address()
-    );
-    let proxy = proxy(&config).await;
-    let mut client = Client::connect(proxy.web()).await;
-    let body = "x".repeat(40_000);
-    client
-        .send(format!(
-            "PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 40000\r\n\r\n{body}"
-        ))
-        .await;
-    has_been_refused(&proxy).await;
-    let back = start_at(away.address());
-    let line = proxy.logged(|line| line["protocol"] == "TCP").await;
-    assert_eq!(line["reason"], "connect_failed");
-    assert_eq!(back.requests(), 0);
+async fn the_message_of_a_client_that_has_closed_arrives_after_the_restart() {
+    for size in [1, 40_000] {
+        let away = stopped().await;
+        let config = format!(
+            "listeners:\n  web: {{ address: 127.0.0.1:0, tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [\"{}\"] }}\n",
+            away.address()
+        );
+        let proxy = proxy(&config).await;
+        let mut client = Client::connect(proxy.web()).await;
+        let body = "x".repeat(size);
+        client
+            .send(format!(
+                "PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {size}\r\n\r\n{body}"
+            ))
+            .await;
+        drop(client);
+        has_been_refused(&proxy).await;
+        let back = start_at(away.address());
+        eventually("the message", || back.requests() == 1).await;
+        assert_eq!(back.only().body.len(), size);
+    }
 }
 
 #[tokio::test]
@@ -767,7 +808,10 @@ async fn two_slow_requests_eject_no_lone_primary_but_many_for_different_pages_do
 async fn not_executed_from_behind_is_not_passed_on_after_an_attempt_that_may_have_been() {
     let (bad, away) = (Upstream::resets(), Upstream::refuses());
     let behind = sidecar(away.address(), "").await;
-    let config = with_standby("    retry: { retry_on: [reset] }\n", bad.address(), behind.web());
+    // Only a read goes on to a standby while the primary accepts connections.
+    let route =
+        "    operation: read\n    retry: { retry_on: [reset], idempotency_key_header: Idempotency-Key }\n";
+    let config = with_standby(route, bad.address(), behind.web());
     let caller = proxy(&config).await;
     let answer = ask(caller.web(), "POST", "/", "idempotency-key: 1\r\n", b"x").await;
     assert_eq!(answer.fields.get("x-bellwether-outcome"), Some("unknown"));

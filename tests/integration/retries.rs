@@ -97,17 +97,31 @@ async fn a_reset_is_asked_again_where_that_is_safe() {
 
 #[tokio::test]
 async fn a_write_that_may_have_been_executed_is_not_sent_twice() {
-    let bad = Upstream::resets();
-    let proxy = proxy(&with("", "    outlier_detection: off\n", &[bad.address()])).await;
-    let answer = ask(proxy.web(), "POST", "/", "", b"once").await;
-    answer.is_refusal(502, "upstream_reset");
-    assert_eq!(bad.requests(), 1);
-
-    // A key makes it repeatable.
-    let answer = ask(proxy.web(), "POST", "/", "idempotency-key: 7\r\n", b"twice").await;
-    assert_eq!(answer.status, 502);
-    assert_eq!(bad.requests(), 3);
-    assert_eq!(bad.last().body, b"twice");
+    const KEY: &str = "idempotency-key: 7\r\n";
+    const NAMED: &str = "    retry: { idempotency_key_header: Idempotency-Key }\n";
+    for (route, method, fields, executions) in [
+        ("", "POST", "", 1),
+        ("", "POST", KEY, 1),
+        (NAMED, "POST", "", 1),
+        (NAMED, "POST", KEY, 2),
+        ("", "PUT", "", 2),
+        ("", "PUT", "If-Match: \"1\"\r\n", 1),
+        (
+            "    retry: { methods: [PUT] }\n",
+            "PUT",
+            "If-None-Match: *\r\n",
+            1,
+        ),
+        ("", "GET", "If-None-Match: \"1\"\r\n", 2),
+        ("    operation: write\n", "GET", "", 1),
+    ] {
+        let bad = Upstream::resets();
+        let proxy = proxy(&with(route, "    outlier_detection: off\n", &[bad.address()])).await;
+        let answer = ask(proxy.web(), method, "/", fields, b"body").await;
+        answer.is_refusal(502, "upstream_reset");
+        assert_eq!(bad.requests(), executions, "{route}{method} {fields}");
+        assert_eq!(bad.last().body, b"body");
+    }
 }
 
 #[tokio::test]

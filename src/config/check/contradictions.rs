@@ -38,7 +38,7 @@ pub(super) fn check(effective: &Effective, out: &mut Diagnostics) {
             Diagnostic::warning("W0520", "`retry_on` has a gRPC status, but gRPC calls are POSTs")
                 .at(
                     at,
-                    "`methods` takes precedence, so only calls with an idempotency key are retried",
+                    "`methods` takes precedence, so a call that has reached an endpoint is not retried",
                 )
                 .help(crate::advice!("if the calls may be executed twice, write " Set("methods: [POST]"))),
         );
@@ -87,7 +87,7 @@ fn grpc_retries(retry: &Retry, found: &mut BTreeSet<Span>) {
         .retry_on
         .iter()
         .any(|cause| matches!(cause.value, RetryCause::Grpc(_)));
-    if has_status && !retry.methods.is_written() && !retry.idempotency_key_header.is_written() {
+    if has_status && !retry.methods.is_written() && retry.idempotency_key_header.value.is_none() {
         found.insert(retry.retry_on.span);
     }
 }

@@ -130,21 +130,23 @@ fn storage(name: &str, cluster: &Cluster, replicate: &Replicate, out: &mut Diagn
                 .also(versions.key, "reads repair a store that has missed a write")
                 .help(advice!("remove " Remove("late") " and " Remove("max_late"))),
         ),
-        // Both keys show that the operator has decided about the queue.
-        (None, None) => out.push(
-            Diagnostic::warning("W0503", format!("the endpoints of cluster `{name}` can diverge"))
-                .at(
-                    cluster.replicate.key,
-                    "concurrent writes can arrive in different orders, and a restart loses the writes \
-                 that have not been delivered yet",
-                )
-                .help(advice!(
-                    "for appends, purges or one writer per key, write "
-                    Set("replicate: {{ late: /var/lib/bellwether/late }}")
-                ))
-                .note("values that several clients overwrite need `replicate: { versions: latest }`"),
+        // A `late` or `versions` that could not be read would seem to be missing.
+        (None, _) if late.is_none() && !out.has_errors_within(cluster.replicate.span) => out.push(
+            Diagnostic::error(
+                "E0541",
+                format!("cluster `{name}` has no place for undelivered writes"),
+            )
+            .at(
+                cluster.replicate.key,
+                "a restart would lose the writes that an endpoint has not received yet",
+            )
+            .help(advice!(
+                "write " Set("replicate: {{ late: /var/lib/bellwether/late }}")
+                ", or `late: memory` if these writes may be lost"
+            ))
+            .note("values that several clients overwrite need `replicate: { versions: latest }` instead"),
         ),
-        (Some(_), None) | (None, Some(_)) => {}
+        _ => {}
     }
 }
 
@@ -207,7 +209,8 @@ fn keys(route: &Route, replicate: &Replicate, out: &mut Diagnostics) {
 fn guarantees(policy: &Policy, cluster: &Cluster, replicate: &Replicate, out: &mut Diagnostics) {
     let level = &policy.consistency.policy;
     let is_register = replicate.versions.is_some();
-    if level.value != ConsistencyPolicy::Eventual
+    if level.is_written()
+        && level.value != ConsistencyPolicy::Eventual
         && !(is_register && level.value == ConsistencyPolicy::Strong)
     {
         let help = match is_register {

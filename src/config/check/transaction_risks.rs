@@ -1,4 +1,4 @@
-//! Warnings about transactions that are valid, but can run by mistake, run twice, or store a secret.
+//! Checks of transactions whose steps are valid, but that can run by mistake, run twice, or store a secret.
 
 use bellwether_consistency::transaction::caller::{is_credential, is_descriptive, is_token, user_rank};
 use bellwether_consistency::transaction::placeholder::{self, TextPart};
@@ -47,7 +47,7 @@ fn methods(route: &Route, key: Span, out: &mut Diagnostics) {
     };
     if let Some(at) = at {
         out.push(
-            Diagnostic::warning("W0531", "a safe method such as GET runs this transaction")
+            Diagnostic::error("E0540", "a safe method such as GET runs this transaction")
                 .at(
                     at,
                     "crawlers, link previews and CORS preflights send such requests",

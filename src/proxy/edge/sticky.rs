@@ -5,7 +5,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use http::HeaderValue;
 
 use crate::request::cx::RequestCx;
-use bellwether_cluster::{Cluster, Endpoint};
+use bellwether_cluster::Cluster;
 
 /// Index of the endpoint that the cookie names.
 pub(crate) fn endpoint(cx: &mut RequestCx, cluster: &Cluster) -> Option<usize> {
@@ -30,10 +30,7 @@ pub(crate) fn new_cookie(cx: &RequestCx) -> Option<HeaderValue> {
     let stays = edge.sticky.is_some_and(|old| match old.index == index {
         // Cookies of a drained endpoint are not renewed, so that the drain ends.
         true => !(old.needs_renewal && endpoint.is_usable()),
-        false => cluster
-            .endpoints
-            .get(old.index)
-            .is_some_and(Endpoint::keeps_its_clients),
+        false => cluster.keeps_its_clients(old.index, cx.worker.tools.wheel.recent()),
     });
     if stays {
         return None;

@@ -4,7 +4,8 @@
 //! and breaker. It gets the route's timeout once more, because the first is usually used up, but never more than the
 //! client's deadline.
 //!
-//! Invariant: a request that may have been executed is sent to another cluster only if it may be sent twice.
+//! Invariants: a request that may have been executed is sent to another cluster only if it may be sent twice; by default, a write
+//! is not sent there while its own cluster serves.
 
 use bellwether_core::status::Harm;
 use bellwether_core::{Moment, Reason};
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use http::Response;
 
 use crate::forward::attempts;
-use crate::forward::repeat::may_be_sent_twice;
+use crate::forward::repeat::{may_be_sent_twice, stays_with_its_cluster};
 use crate::forward::response_head::ClientResponse;
 use crate::request::Request;
 use crate::request::cx::{RefusalDetails, RequestCx, UpstreamState};
@@ -47,7 +48,7 @@ pub(crate) async fn fall_back(
             )))
         }
         FallbackTo::Cluster(cluster) => {
-            if !may_follow(request, cx, headers) {
+            if !may_follow(request, cx, headers) || stays_with_its_cluster(fallback, cx, reason) {
                 return Err(reason);
             }
             let now = cx.worker.tools.wheel.now();

@@ -22,7 +22,6 @@ use crate::request::cx::RequestCx;
 use crate::timeline::PickFacts;
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, Cluster};
-use bellwether_consistency::group::Operation;
 use bellwether_core::outlier::Choice;
 use bellwether_snapshot::{HedgePlan, RetryMethods, Route};
 use bellwether_telemetry::{AttemptKind, HedgeResult};
@@ -205,7 +204,7 @@ fn another(
     let now = cx.worker.tools.wheel.recent();
     let ask = Ask { tried: &tried, ..ask };
     let picked = cluster
-        .pick(Operation::Read, &ask, now, &mut cx.worker.rng.borrow_mut())
+        .pick(cx.operation(), &ask, now, &mut cx.worker.rng.borrow_mut())
         .ok()?;
     let permit = match ask.guard {
         Some(breaker) => request_permit(cx, cluster, picked.index, breaker).ok()?,

@@ -3,42 +3,46 @@
 //! Repeating must be harmless: because of the method, because of an idempotency key, or because the route says so. Rules
 //! that do not depend on HTTP are in [`bellwether_core::retry`].
 
-use http::Method;
+use bellwether_core::Reason;
 
 use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::enter::Entered;
 use bellwether_headers::Headers;
 use bellwether_message::operation::Operation;
-use bellwether_message::repeatable::{Repeatable, forbids_repetition, repeatable};
-use bellwether_snapshot::{FallbackTo, Retry, RetryMethods};
+use bellwether_message::repeatable::{forbids_repetition, is_repeatable};
+use bellwether_snapshot::{Fallback, FallbackTo, Retry, RetryMethods};
 use bellwether_telemetry::FallbackCause;
 
 /// True if the route's retry settings cover this request.
-pub(crate) fn may_repeat(retry: &Retry, method: &Method, entered: &Entered, headers: &Headers) -> bool {
-    if entered.upgrade.is_some() || forbids_repetition(headers) {
+pub(crate) fn may_repeat(retry: &Retry, cx: &RequestCx, entered: &Entered, headers: &Headers) -> bool {
+    if entered.upgrade.is_some() || forbids_repetition(&cx.method, headers) {
         return false;
     }
     match &retry.methods {
         RetryMethods::All => true,
-        RetryMethods::These(methods) => methods.contains(method),
-        RetryMethods::Idempotent => repeatable(method, headers, &retry.idempotency_key) != Repeatable::Never,
+        RetryMethods::These(methods) => methods.contains(&cx.method),
+        RetryMethods::Idempotent => {
+            is_repeatable(&cx.method, headers, retry.idempotency_key.as_ref()) && !writes_despite_method(cx)
+        }
     }
+}
+
+/// True for a request such as a GET that is known to write. Its method promises nothing then.
+pub(crate) fn writes_despite_method(cx: &RequestCx) -> bool {
+    cx.method.is_safe() && cx.operation() == Operation::Write
 }
 
 /// True if the request may be sent to the fallback too, also on a route without retries.
 pub(crate) fn may_be_sent_twice(request: &Request<'_>, cx: &RequestCx, headers: &Headers) -> bool {
     let Request { route, entered, .. } = *request;
-    // A GET that writes is not idempotent.
-    let is_false = cx.method.is_safe() && cx.operation() == Operation::Write;
     match &route.retry {
-        Some(retry) if is_false && matches!(retry.methods, RetryMethods::Idempotent) => false,
-        Some(retry) => may_repeat(retry, &cx.method, entered, headers),
+        Some(retry) => may_repeat(retry, cx, entered, headers),
         None => {
-            !is_false
+            !writes_despite_method(cx)
                 && cx.method.is_idempotent()
                 && entered.upgrade.is_none()
-                && !forbids_repetition(headers)
+                && !forbids_repetition(&cx.method, headers)
         }
     }
 }
@@ -59,8 +63,22 @@ pub(crate) fn is_replaced(request: &Request<'_>, cx: &RequestCx, headers: &Heade
             FallbackTo::Cluster(_) => {
                 let can = cx.replay.is_repeatable() && !is_late(cx);
                 can && may_be_sent_twice(request, cx, headers)
+                    && !stays_with_its_cluster(fallback, cx, Reason::RetryExhausted)
             }
         }
+}
+
+/// True if a write that has failed for `reason` must not go to the fallback cluster. Reads go on to its own cluster, and would
+/// not find it there.
+pub(crate) fn stays_with_its_cluster(fallback: &Fallback, cx: &RequestCx, reason: Reason) -> bool {
+    if fallback.is_when_explicit || cx.operation() == Operation::Read {
+        return false;
+    }
+    match FallbackCause::of(reason) {
+        Some(FallbackCause::BreakerOpen | FallbackCause::NoEndpoint | FallbackCause::NoLeader) => false,
+        // A limit of the route refuses a request before it has a cluster.
+        _ => cx.cluster_in_use().is_none_or(|cluster| cluster.is_serving()),
+    }
 }
 
 fn is_late(cx: &RequestCx) -> bool {

@@ -33,10 +33,13 @@ const BROKE_OFF: [Option<Reason>; 3] = [
 ];
 
 impl RequestCx {
-    /// Operation on the data: where one endpoint leads the route determines it, elsewhere the method.
+    /// Operation on the data: where one endpoint leads, all rules of the route determine it, elsewhere its `kind` or the method.
     pub(crate) fn operation(&self) -> Operation {
-        match &self.upstream.routed_to {
-            Some(routed_to) => routed_to.operation,
+        if let Some(routed_to) = &self.upstream.routed_to {
+            return routed_to.operation;
+        }
+        match self.route().and_then(|route| route.operation.fixed) {
+            Some(fixed) => fixed,
             None if self.method.is_safe() => Operation::Read,
             None => Operation::Write,
         }

@@ -1,7 +1,8 @@
 //! The client of a connection that has to wait for its endpoint.
 //!
-//! A client that has given up may have sent newer bytes on another connection, which its old ones would undo. Its end comes
-//! behind all that it has sent, so that is read ahead.
+//! A client may send a message and close at once, so its end is no reason to drop its bytes. The wait for a leader is the exception.
+//! It is long enough for a client to give up and send newer bytes on another connection, which its old ones would undo. The end
+//! comes behind all that the client has sent, so that is read ahead.
 
 use std::future::pending;
 use std::time::Duration;
@@ -36,14 +37,14 @@ pub(super) trait Caller: WaitingClient {
         false
     }
 
-    /// True if the client has closed during a wait.
+    /// True if the client has closed during a wait, and nothing may be passed on for it.
     async fn has_given_up(&mut self, wheel: &Wheel) -> bool;
-
-    fn may_have_closed(&self) -> bool;
 }
 
 pub(super) struct Client<'a> {
     pub(super) tunnel: &'a mut Tunnel,
+    /// True if its cluster has a leader.
+    pub(super) needs_order: bool,
     /// True if it has had time to give up.
     pub(super) has_waited: bool,
 }
@@ -55,13 +56,10 @@ impl Caller for Client<'_> {
         Ok(io)
     }
 
-    fn may_have_closed(&self) -> bool {
-        self.tunnel.may_have_closed()
-    }
-
     /// Without a wait, it may close its half and expect a response.
     async fn has_given_up(&mut self, wheel: &Wheel) -> bool {
-        if !std::mem::take(&mut self.has_waited) || (self.kept() < LITTLE && !self.tunnel.may_have_closed()) {
+        let has_waited = std::mem::take(&mut self.has_waited);
+        if !(has_waited && self.needs_order) || (self.kept() < LITTLE && !self.tunnel.may_have_closed()) {
             return false;
         }
         let catch_up = async {

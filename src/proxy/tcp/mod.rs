@@ -7,8 +7,8 @@
 //! A byte stream cannot carry an error. So a connection that ends early is reset on both sides (`Leg`), so that no peer
 //! takes truncated data for complete, or a refusal for an empty response.
 //!
-//! Invariants: nothing is passed on for a client that has closed during a wait; a connection is counted and logged
-//! once, however it ends; it holds no snapshot while it lasts.
+//! Invariants: in a cluster with a leader, nothing is passed on for a client that has closed during a wait; a connection is
+//! counted and logged once, however it ends; it holds no snapshot while it lasts.
 
 mod attempt;
 mod client;
@@ -279,6 +279,7 @@ impl ConnectionCx {
         check_overload(&self.worker, Priority::Normal)?;
         let mut caller = Client {
             tunnel: &mut client.tunnel,
+            needs_order: cluster.leadership.is_some(),
             has_waited: false,
         };
         let (io, connected) = self
@@ -390,7 +391,7 @@ impl ConnectionCx {
             let picked = match (picked, last) {
                 (Ok(picked), _) => picked,
                 (Err(_), Some(last)) => {
-                    self.wait_for_return(&cluster, &mut retries, &mut waiting, client, last)
+                    self.wait_for_return(&cluster, &mut retries, &mut waiting, last)
                         .await?;
                     tried.clear();
                     continue;
@@ -528,7 +529,6 @@ impl ConnectionCx {
         cluster: &Cluster,
         retries: &mut RetryState<'_>,
         waiting: &mut Option<AwaitingReturn>,
-        client: &impl Caller,
         last: Reason,
     ) -> Result<(), Reason> {
         self.phase = Phase::Connect;
@@ -548,12 +548,7 @@ impl ConnectionCx {
         self.timeline.begin_wait(&self.worker, WaitKind::Restart);
         wheel.sleep_until(wheel.now().plus(pause)).await;
         self.timeline.end_wait(&self.worker);
-        // A client that has given up may have sent newer bytes on another connection.
-        if client.may_have_closed() {
-            Err(last)
-        } else {
-            Ok(())
-        }
+        Ok(())
     }
 
     /// Index of the listener's breaker among those of each endpoint.

@@ -2,12 +2,13 @@
 //!
 //! [`bellwether_consistency::transaction`] decides, and a task of this worker performs the steps (`driver`). The request only waits.
 //!
-//! Invariants: a client gets no result and no 202 that the store does not have; after a 202, the same request begins no
-//! other transaction before it has got the result.
+//! Invariants: a client gets no result and no 202 that the store does not have; after a 202, or the 504 in its place, the same
+//! request begins no other transaction before it has got the result.
 
 mod compose;
 mod driver;
 mod identity;
+mod patience;
 mod result;
 mod step;
 
@@ -29,6 +30,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::driver::TransactionDriver;
 use self::identity::{CallerMatch, RequestIdentity};
+use self::patience::Patience;
 use self::result::PROBLEM;
 use self::step::StepSender;
 use crate::request::Request;
@@ -88,12 +90,14 @@ pub(crate) fn serve<'a>(
             headers,
             key.as_bytes(),
         );
-        // A client with a deadline, such as the step of another transaction, has to get the 202 in time.
+        // A client with a deadline, such as the step of another transaction, has to get its response in time.
         let asked = deadline::take(&mut headers.clone(), cx.view.hop.trust());
         let spent = cx.worker.tools.wheel.recent().since(cx.started);
         let left = asked
             .within
             .map(|within| within.mul_f32(0.8).saturating_sub(spent));
+        let patience = Patience::of(headers);
+        let wait = patience.wait(transaction);
         let request = TransactionRequest {
             store: &store,
             transaction,
@@ -102,7 +106,8 @@ pub(crate) fn serve<'a>(
             fingerprint: keys::digest(&[cx.method.as_str().as_bytes(), entered.target().as_bytes(), &body]),
             added: HeaderMap::from_iter([(IDEMPOTENCY_KEY, key)]),
             body,
-            until: Instant::now() + left.map_or(transaction.wait, |left| left.min(transaction.wait)),
+            patience,
+            until: Instant::now() + left.map_or(wait, |left| left.min(wait)),
         };
         cx.phase.set(Phase::Headers);
         request.run(cx, entered).await
@@ -140,6 +145,7 @@ struct TransactionRequest<'a> {
     fingerprint: String,
     /// Headers for the response.
     added: HeaderMap,
+    patience: Patience,
     /// End of the wait for the result.
     until: Instant,
 }
@@ -152,7 +158,7 @@ impl TransactionRequest<'_> {
             let attempt = claim.and_then(|claim| Ok((self.prepare(cx)?, claim)));
             let refusal = match attempt {
                 Ok((driver, claim)) => match self.begin(cx, driver, claim).await {
-                    Ok(Some(record)) => return result::respond(cx, &record, self.added),
+                    Ok(Some(record)) => return result::respond(cx, &record, self.patience, self.added),
                     Ok(None) => None,
                     Err(reason) if cx.refusal.outcome.is_some() => return Err(reason),
                     // A full store can still be read.
@@ -196,7 +202,7 @@ impl TransactionRequest<'_> {
                 (Some((CallerMatch::Same, known)), _) => {
                     let record = self.follow(known).await;
                     self.added.insert(REPLAYED, HeaderValue::from_static("true"));
-                    return result::respond(cx, &record, self.added);
+                    return result::respond(cx, &record, self.patience, self.added);
                 }
             }
             claim = Ok(KeyClaim::Beside {

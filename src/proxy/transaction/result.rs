@@ -1,5 +1,6 @@
 //! The response to the client of a transaction. It is made from the record alone, so every proxy gives the same one.
 
+use bellwether_consistency::group::fence::WriteOutcome;
 use bellwether_consistency::transaction::{AbortCause, TransactionState, Verb};
 use bellwether_core::Reason;
 use bytes::Bytes;
@@ -7,6 +8,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 use serde_json::json;
 
 use super::compose::restore;
+use super::patience::Patience;
 use super::step::TRANSACTION;
 use crate::request::cx::RequestCx;
 use bellwether_message::reply::OUTCOME;
@@ -19,6 +21,7 @@ pub(super) const PROBLEM: HeaderName = HeaderName::from_static("x-bellwether-pro
 pub(super) fn respond(
     cx: &mut RequestCx,
     record: &TransactionRecord,
+    patience: Patience,
     mut headers: HeaderMap,
 ) -> Result<Response<Bytes>, Reason> {
     let state = record.progress.state;
@@ -29,8 +32,16 @@ pub(super) fn respond(
     let reply = record.deciding_step().and_then(|step| record.replies.get(&step));
     let response = match state {
         TransactionState::Doing | TransactionState::Confirming | TransactionState::Undoing => {
-            headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-            Ok(summary(record, StatusCode::ACCEPTED))
+            match patience {
+                Patience::Polls => {
+                    headers.insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+                    Ok(summary(record, StatusCode::ACCEPTED))
+                }
+                Patience::Waits => {
+                    cx.refusal.outcome = Some(WriteOutcome::Unknown);
+                    Err(Reason::UpstreamTimeout)
+                }
+            }
         }
         TransactionState::Done => {
             // The reply is a failure if an operator has skipped the step.

@@ -171,7 +171,7 @@ fn label(
     if let Ok(key) = format!("{}-{}-{}", record.id, step.name, verb.name()).try_into() {
         headers.entry(IDEMPOTENCY_KEY).or_insert(key);
     }
-    // Proxies would take the key as the permission to repeat the request.
+    // The coordinator decides about repetitions, so no proxy on the way may.
     headers.insert(REPEAT, HeaderValue::from_static("never"));
     for (name, value) in [
         (TRANSACTION, record.id.clone()),

@@ -91,6 +91,8 @@ pub struct Mirror {
 pub struct Fallback {
     /// Causes for which the fallback is used.
     pub when: Box<[FallbackCause]>,
+    /// True if the operator has chosen the causes. They then apply to writes just as to reads.
+    pub is_when_explicit: bool,
     /// Single errors of the proxy for which it is used too.
     pub reasons: Box<[Reason]>,
     /// Cluster or response that is used instead.
@@ -255,6 +257,7 @@ pub(super) fn fallback(
         when: policy::fallback_words(written)
             .filter_map(policy::cause)
             .collect(),
+        is_when_explicit: written.when.is_written(),
         reasons: policy::fallback_reasons(written).into(),
         to,
         is_for_all: written.clients.value == PageClients::All,

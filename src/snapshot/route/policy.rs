@@ -17,7 +17,7 @@ use bellwether_config::units::{
     MaxStaleness, MethodSet, RetryCause as When, RetryCondition, Scalar as _, WordOr,
 };
 use bellwether_config::{Many, Map, Sp};
-use bellwether_consistency::group::consistency::{ReadFrom, StalenessBound, Strong};
+use bellwether_consistency::group::consistency::{ReadFrom, StalenessBound};
 use bellwether_consistency::group::{self, ConsistencyLevel};
 use bellwether_core::Reason;
 use bellwether_core::hedge;
@@ -25,7 +25,6 @@ use bellwether_core::rate::Rate;
 use bellwether_core::retry::{PerTry, RetryOn, RetryPolicy};
 use bellwether_core::status::is_failure;
 use bellwether_message::edits::{EditError, HeaderEdits};
-use bellwether_message::repeatable::IDEMPOTENCY_KEY;
 use bellwether_telemetry::FallbackCause;
 
 /// Condition for passing on the response to a write.
@@ -92,8 +91,8 @@ pub struct Retry {
     pub policy: RetryPolicy,
     /// Methods of requests that may be repeated although an endpoint may have executed them.
     pub methods: RetryMethods,
-    /// Header that marks a request as idempotent.
-    pub idempotency_key: HeaderName,
+    /// Header that marks a request as idempotent, if the service honours one.
+    pub idempotency_key: Option<HeaderName>,
     /// Maximum size in bytes of a body that is kept for a retry.
     pub max_body: usize,
 }
@@ -112,7 +111,7 @@ impl Retry {
                 retry_after_max: Duration::ZERO,
             },
             methods,
-            idempotency_key: IDEMPOTENCY_KEY,
+            idempotency_key: None,
             max_body,
         }
     }
@@ -226,15 +225,9 @@ pub(crate) fn consistency(written: &written::Consistency) -> group::ReadPolicy {
         read_from: written.read_from.value,
         is_read_from_default: !written.read_from.is_written(),
         wait: written.wait_for_replica.value.unwrap_or_default(),
-        // See `Leadership::leaves_freshness_to_members`.
-        strong: match written.policy.value {
-            written::ConsistencyPolicy::Leader
-                if !written.policy.is_written() && !written.mode.is_written() =>
-            {
-                Strong::Native
-            }
-            _ => Strong::default(),
-        },
+        is_level_default: written.policy.value == written::ConsistencyPolicy::Leader
+            && !written.policy.is_written()
+            && !written.mode.is_written(),
         ..group::ReadPolicy::default()
     }
 }

@@ -39,7 +39,7 @@ routes:
   - {{ match: {{ path: /redirect }}, redirect: {{ path: /secret }} }}
   - {{ match: {{ path: /fallback }}, cluster: dead, fallback: {{ cluster: app }} }}
   - {{ match: {{ path: /page }}, cluster: dead, fallback: {{ when: [4xx, 5xx], direct_response: {{ status: 200, body: secret }} }} }}
-  - {{ match: {{ path: /order }}, transaction: {{ steps: [{{ name: a, cluster: app, do: PUT /a, undo: DELETE /a }}] }} }}
+  - {{ match: {{ path: /order, method: POST }}, transaction: {{ steps: [{{ name: a, cluster: app, do: PUT /a, undo: DELETE /a }}] }} }}
   - {{ cluster: app, mirror: {{ cluster: copies }} }}
 clusters:
   app: {{ endpoints: ['{}'] }}
@@ -56,11 +56,11 @@ clusters:
             "/redirect",
             "/fallback",
             "/page",
-            "/order",
             "/open/../direct",
         ] {
             answers.push(get(&proxy, path, "accept: text/html\r\nx-forwarded-for: 10.0.0.1\r\n").await);
         }
+        answers.push(ask(proxy.web(), "POST", "/order", "", b"").await);
         answers.push(get(&proxy, "/", "connection: upgrade\r\nupgrade: websocket\r\n").await);
         answers.push(ask(proxy.web(), "OPTIONS", "/", "max-forwards: 0\r\n", b"").await);
         let preflight = "origin: https://a.example\r\naccess-control-request-method: PUT\r\n";

@@ -48,7 +48,7 @@ async fn refuses_body(proxy: &Proxy, length: usize) {
 fn transaction(steps: usize) -> String {
     let step = |n| format!("      - {{ name: s{n}, cluster: app, do: POST /{n}, undo: DELETE /{n} }}");
     format!(
-        "transactions: {{ file: t.db }}\nroutes:\n- name: t\n  transaction:\n    wait: 25s\n    answer: s0\n    steps:\n{}",
+        "transactions: {{ file: t.db }}\nroutes:\n- name: t\n  match: {{ method: [POST, PUT] }}\n  transaction:\n    wait: 25s\n    answer: s0\n    steps:\n{}",
         lines(steps, step)
     )
 }
@@ -94,7 +94,11 @@ async fn a_transaction_has_so_many_steps_and_bytes() {
 #[tokio::test]
 async fn a_replicated_write_has_so_many_bytes() {
     for (replicate, route, limit) in [
-        ("true", "    ack: { copies: all, within: 30s }\n", 32 * MIB),
+        (
+            "{ late: memory }",
+            "    ack: { copies: all, within: 30s }\n",
+            32 * MIB,
+        ),
         ("{ versions: latest }", "", MIB),
     ] {
         let stores = crate::replication::stores::Stores::new();

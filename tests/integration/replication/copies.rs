@@ -13,7 +13,7 @@ async fn every_endpoint_gets_the_request_that_a_single_one_would_get() {
     let stores = Stores::new();
     let route = "ack: { copies: all, within: 30s }; request_headers: { set: { x-team: a }, remove: [x-forwarded-port] }";
     let mut heads = Vec::new();
-    for replicate in ["off", "true"] {
+    for replicate in ["off", IN_MEMORY] {
         let proxy = proxy(
             &stores
                 .config(route, replicate)
@@ -46,7 +46,7 @@ async fn every_endpoint_gets_the_request_that_a_single_one_would_get() {
 #[tokio::test]
 async fn a_late_endpoint_gets_its_writes_in_order_and_no_reads_before() {
     let stores = Stores::new();
-    let proxy = proxy(&stores.config(MAJORITY, "true")).await;
+    let proxy = proxy(&stores.config(MAJORITY, IN_MEMORY)).await;
     assert_eq!(readers(&proxy).await, "012");
     stores.set([Up, Up, Hangs]);
     let bodies: Vec<String> = (0..100).map(|number| number.to_string()).collect();
@@ -77,7 +77,7 @@ async fn a_late_endpoint_gets_its_writes_in_order_and_no_reads_before() {
 #[tokio::test]
 async fn an_ejected_endpoint_returns_without_a_write() {
     let stores = Stores::new();
-    let proxy = proxy(&stores.config("", "true")).await;
+    let proxy = proxy(&stores.config("", IN_MEMORY)).await;
     stores.set([Up, Up, Dead]);
     eventually_async("it is ejected", || async {
         readers(&proxy).await == "01" && proxy.stderr().contains("ejected")
@@ -109,7 +109,7 @@ async fn the_client_is_told_what_happened_and_the_write_is_delivered_all_the_sam
         ),
     ] {
         let stores = Stores::new();
-        let proxy = proxy(&stores.config(route, "true")).await;
+        let proxy = proxy(&stores.config(route, IN_MEMORY)).await;
         stores.set(modes);
         assert_eq!(outcome(&post(&proxy, "a").await), expected, "{route}");
         stores.set([Up; 3]);
@@ -120,7 +120,7 @@ async fn the_client_is_told_what_happened_and_the_write_is_delivered_all_the_sam
 #[tokio::test]
 async fn a_write_that_no_endpoint_applies_is_not_kept() {
     let stores = Stores::new();
-    let proxy = proxy(&stores.config(MAJORITY, "true")).await;
+    let proxy = proxy(&stores.config(MAJORITY, IN_MEMORY)).await;
     stores.servers[2].stopped().await;
     for status in [400, 429, 500, 503] {
         assert_eq!(
@@ -144,7 +144,7 @@ async fn a_write_that_no_endpoint_applies_is_not_kept() {
 #[tokio::test]
 async fn access_rules_and_the_body_limit_come_before_any_copy() {
     let stores = Stores::new();
-    for replicate in ["true", "{ versions: latest }"] {
+    for replicate in [IN_MEMORY, "{ versions: latest }"] {
         for (route, status) in [("allow: 10.0.0.0/8", 403), ("max_body_size: 1KiB", 413)] {
             let proxy = proxy(&stores.config(route, replicate)).await;
             assert_eq!(ask(proxy.web(), "PUT", "/k", "", &[0; 1025]).await.status, status);
@@ -156,7 +156,7 @@ async fn access_rules_and_the_body_limit_come_before_any_copy() {
 #[tokio::test]
 async fn a_cache_without_the_object_has_purged_it() {
     let stores = Stores::new();
-    let proxy = proxy(&stores.config("ack: { copies: all, within: 30s }", "true")).await;
+    let proxy = proxy(&stores.config("ack: { copies: all, within: 30s }", IN_MEMORY)).await;
     stores.set([Responds(404), Responds(200), Responds(404)]);
     assert_eq!(ask(proxy.web(), "PURGE", "/a", "", b"").await.status, 200);
     assert_eq!(outcome(&post(&proxy, "a").await), (504, "executed-unreplicated"));
@@ -165,7 +165,7 @@ async fn a_cache_without_the_object_has_purged_it() {
 #[tokio::test]
 async fn an_endpoint_above_max_late_serves_no_reads_until_an_operator_accepts_it() {
     let stores = Stores::new();
-    let proxy = proxy(&stores.config(MAJORITY, "{ max_late: 4KiB }")).await;
+    let proxy = proxy(&stores.config(MAJORITY, "{ late: memory, max_late: 4KiB }")).await;
     stores.set([Up, Up, Dead]);
     for _ in 0..5 {
         post(&proxy, &"x".repeat(1000)).await;
@@ -200,7 +200,7 @@ async fn an_endpoint_above_max_late_serves_no_reads_until_an_operator_accepts_it
 #[tokio::test]
 async fn a_reload_keeps_late_writes_and_a_new_endpoint_is_incomplete() {
     let stores = Stores::new();
-    let config = stores.config("ack: 1", "true");
+    let config = stores.config("ack: 1", IN_MEMORY);
     let proxy = proxy(&config.replace(&format!(", {}", stores.addresses()[2]), "")).await;
     stores.set([Up, Dead, Up]);
     post(&proxy, "a").await;
@@ -221,15 +221,21 @@ async fn a_reload_keeps_late_writes_and_a_new_endpoint_is_incomplete() {
 async fn settings_that_cannot_work_are_refused() {
     let stores = Stores::new();
     for (route, replicate, message) in [
-        ("ack: 4", "true", "no write can reach 4 endpoints"),
-        ("consistency: strong", "true", "cannot guarantee `strong`"),
+        ("", "true", "no place for undelivered writes"),
+        ("", "{ max_late: 1MiB }", "no place for undelivered writes"),
+        ("ack: 4", IN_MEMORY, "no write can reach 4 endpoints"),
+        ("consistency: strong", IN_MEMORY, "cannot guarantee `strong`"),
         ("conflicts: latest", "{ versions: latest }", "`conflicts` needs"),
         ("ack: 1", "{ versions: all }", "`ack` does not apply"),
         ("", "{ versions: all, late: x }", "registers have no late writes"),
-        ("", "true\n    leader: etcd", "both `replicate` and `leader`"),
+        (
+            "",
+            "{ late: memory }\n    leader: etcd",
+            "both `replicate` and `leader`",
+        ),
         (
             "mirror: { cluster: app }",
-            "true",
+            IN_MEMORY,
             "they would reach only one endpoint",
         ),
         ("", "{ late: /dev/null/late }", "/dev/null"),

@@ -15,7 +15,7 @@ use crate::support::{eventually, eventually_async};
 #[tokio::test]
 async fn late_writes_survive_kill_9_only_in_a_file() {
     let folder = tempfile::tempdir().unwrap();
-    for (replicate, expected) in [(in_folder(folder.path()), "abcd"), ("true".to_owned(), "d")] {
+    for (replicate, expected) in [(in_folder(folder.path()), "abcd"), (IN_MEMORY.to_owned(), "d")] {
         let stores = Stores::new();
         let config = stores.config(MAJORITY, &replicate);
         stores.set([Up, Up, Dead]);

@@ -62,7 +62,7 @@ async fn an_endpoint_that_does_not_take_a_write_gets_no_reads_also_after_a_resta
 #[tokio::test]
 async fn a_redirect_of_all_endpoints_reaches_the_client_and_marks_none() {
     let stores = Stores::new();
-    let proxy = proxy(&stores.config("", "true")).await;
+    let proxy = proxy(&stores.config("", IN_MEMORY)).await;
     assert_eq!(ask(proxy.web(), "POST", "/status/302", "", b"").await.status, 302);
     causes_become(&proxy, &stores, [""; 3]).await;
 }
@@ -70,7 +70,7 @@ async fn a_redirect_of_all_endpoints_reaches_the_client_and_marks_none() {
 #[tokio::test]
 async fn a_try_that_outlasts_its_time_or_the_process_marks_its_endpoint() {
     let stores = Stores::new();
-    let impatient = proxy(&stores.config("timeout: 500ms", "true")).await;
+    let impatient = proxy(&stores.config("timeout: 500ms", IN_MEMORY)).await;
     stores.set([Up, Up, Hangs]);
     post(&impatient, "a").await;
     causes_become(&impatient, &stores, ["", "", "overtaken"]).await;
@@ -169,7 +169,7 @@ async fn all_endpoints_can_be_replaced_only_in_steps() {
 #[tokio::test]
 async fn a_purge_of_an_object_that_a_cache_lacks_is_applied() {
     let stores = Stores::new();
-    let proxy = proxy(&stores.config("ack: { copies: all, within: 30s }", "true")).await;
+    let proxy = proxy(&stores.config("ack: { copies: all, within: 30s }", IN_MEMORY)).await;
     stores.set([Responds(200), Responds(412), Responds(404)]);
     assert_eq!(ask(proxy.web(), "PURGE", "/a", "", b"").await.status, 200);
     causes_become(&proxy, &stores, [""; 3]).await;
@@ -178,7 +178,7 @@ async fn a_purge_of_an_object_that_a_cache_lacks_is_applied() {
 #[tokio::test]
 async fn reads_go_on_when_every_endpoint_has_refused_a_write() {
     let stores = Stores::new();
-    let proxy = proxy(&stores.config("ack: 1", "true")).await;
+    let proxy = proxy(&stores.config("ack: 1", IN_MEMORY)).await;
     stores.set([Up, Responds(409), Responds(409)]);
     post(&proxy, "a").await;
     causes_become(&proxy, &stores, ["", "refused", "refused"]).await;
@@ -199,7 +199,7 @@ async fn reads_go_on_when_every_endpoint_has_refused_a_write() {
 #[tokio::test]
 async fn accept_with_a_mark_does_not_hide_a_later_refusal() {
     let stores = Stores::new();
-    let proxy = proxy(&stores.config(MAJORITY, "true")).await;
+    let proxy = proxy(&stores.config(MAJORITY, IN_MEMORY)).await;
     let address = stores.addresses()[2].to_string();
     stores.set([Up, Up, Responds(403)]);
     let mut marks = Vec::new();
@@ -227,7 +227,7 @@ async fn accept_with_a_mark_does_not_hide_a_later_refusal() {
 #[tokio::test]
 async fn marks_without_a_file_pass_to_a_new_executable() {
     let stores = Stores::new();
-    let first = proxy(&stores.config("ack: 1", "true")).await;
+    let first = proxy(&stores.config("ack: 1", IN_MEMORY)).await;
     stores.set([Up, Responds(403), Responds(503)]);
     post(&first, "a").await;
     causes_become(&first, &stores, ["", "refused", ""]).await;
@@ -243,14 +243,14 @@ async fn marks_without_a_file_pass_to_a_new_executable() {
 async fn an_endpoint_that_comes_with_replicate_or_a_new_name_or_is_joining_is_incomplete() {
     let stores = Stores::new();
     let (two, last) = (&stores.addresses()[..2], stores.addresses()[2]);
-    let all = stores.config("", "true");
-    let renamed = with("", "    replicate: true\n", two).replace("app", "former");
+    let all = stores.config("", IN_MEMORY);
+    let renamed = with("", "    replicate: { late: memory }\n", two).replace("app", "former");
     for before in [with("", "", two), renamed] {
         let proxy = proxy(&before).await;
         proxy.reload(&all).await;
         causes_become(&proxy, &stores, ["", "", "added"]).await;
     }
-    let proxy = proxy(&stores.config("", &format!("{{ joining: '{last}' }}"))).await;
+    let proxy = proxy(&stores.config("", &format!("{{ late: memory, joining: '{last}' }}"))).await;
     causes_become(&proxy, &stores, ["", "", "added"]).await;
 }
 
@@ -293,7 +293,10 @@ async fn a_slow_write_that_needs_an_added_endpoint_is_acknowledged() {
         })
     };
     let (old, new) = (slow(), slow());
-    let replicate = format!("    replicate: {{ joining: '{}' }}\n", new.address());
+    let replicate = format!(
+        "    replicate: {{ late: memory, joining: '{}' }}\n",
+        new.address()
+    );
     let route = "    ack: { copies: all, within: 1s }\n";
     let config = crate::support::proxy::with(route, &replicate, &[old.address(), new.address()]);
     assert_eq!(post(&proxy(&config).await, "a").await.status, 200);

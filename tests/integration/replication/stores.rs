@@ -179,6 +179,8 @@ pub(super) async fn readers(proxy: &Proxy) -> String {
     names.into_iter().collect()
 }
 
+pub(super) const IN_MEMORY: &str = "{ late: memory }";
+
 pub(super) fn in_folder(folder: &Path) -> String {
     format!("{{ late: \"{}\" }}", folder.display())
 }

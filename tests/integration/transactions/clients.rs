@@ -120,7 +120,7 @@ async fn a_transfer_prepares_both_sides_at_once_and_the_client_can_ask_again() {
     let shop = Shop::new();
     shop.fail("debit.do", Fault::Hang);
     let proxy = shop.proxy(&impatient(TRANSFER)).await;
-    let accepted = client::ask(proxy.web(), "POST", "/transfers", "", BODY.as_bytes()).await;
+    let accepted = client::ask(proxy.web(), "POST", "/transfers", POLLS, BODY.as_bytes()).await;
     assert_eq!(
         (accepted.status, accepted.fields.get("retry-after")),
         (202, Some("1"))

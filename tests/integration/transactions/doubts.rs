@@ -1,6 +1,7 @@
 //! Steps whose effect is unknown, with services that behave as real ones do.
 
 use super::shop::*;
+use crate::support::client::ask;
 use crate::support::h2::H2Upstream;
 use crate::support::proxy::proxy;
 use crate::support::upstream::Upstream;
@@ -72,7 +73,7 @@ async fn the_202_of_another_transaction_is_followed_to_its_result() {
 }
 
 #[tokio::test]
-async fn a_client_with_a_deadline_gets_its_202_before_that() {
+async fn a_client_with_a_deadline_gets_its_response_before_that() {
     let shop = Shop::new();
     shop.fail("invoice.do", Fault::Status(429));
     let trusting = ONCE.replace(
@@ -82,9 +83,26 @@ async fn a_client_with_a_deadline_gets_its_202_before_that() {
     let proxy = shop
         .proxy(&with(&with(&trusting, "wait: 60s"), "deadline: 60s"))
         .await;
-    let fields = "x-bellwether-deadline-ms: 500\r\n";
-    let answer = crate::support::client::ask(proxy.web(), "POST", "/invoices", fields, BODY.as_bytes()).await;
-    assert_eq!(answer.status, 202);
+    for (prefer, expected) in [
+        ("prefer: wait=5, Respond-Async\r\n", (202, "")),
+        ("prefer: return=minimal\r\n", (504, "unknown")),
+        ("", (504, "unknown")),
+    ] {
+        let fields = format!("{prefer}x-bellwether-deadline-ms: 500\r\n");
+        let answer = ask(proxy.web(), "POST", "/invoices", &fields, BODY.as_bytes()).await;
+        assert_eq!(outcome(&answer), expected);
+        assert!(answer.fields.has("idempotency-key") && answer.fields.has("x-bellwether-transaction"));
+    }
+}
+
+#[tokio::test]
+async fn a_client_that_does_not_ask_for_a_202_waits_for_the_result() {
+    let shop = Shop::new();
+    shop.fail("invoice.do", Fault::Status(429));
+    let proxy = shop.proxy(&with(&impatient(ONCE), "deadline: 1s")).await;
+    assert_eq!(post(proxy.web(), "/invoices", "a").await.status, 202);
+    let answer = ask(proxy.web(), "POST", "/invoices", "", BODY.as_bytes()).await;
+    assert_eq!(outcome(&answer), (429, "undone"));
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use crate::support::upstream::Upstream;
 const NAME: &str = "name: create_invoice\n    ";
 
 async fn invoice(proxy: &Proxy, authorization: &str) -> Answer {
-    let fields = format!("idempotency-key: a\r\nauthorization: {authorization}\r\n");
+    let fields = format!("{POLLS}idempotency-key: a\r\nauthorization: {authorization}\r\n");
     client::ask(proxy.web(), "POST", "/invoices", &fields, BODY.as_bytes()).await
 }
 
@@ -41,7 +41,7 @@ async fn routes_without_names_do_not_share_keys() {
     let shop = Shop::new();
     let route = |path| {
         format!(
-            "  - {{ match: {{ path: /{path} }}, transaction: {{ steps: [{{ name: a, cluster: billing, do: POST /a }}] }} }}\n"
+            "  - {{ match: {{ method: POST, path: /{path} }}, transaction: {{ steps: [{{ name: a, cluster: billing, do: POST /a }}] }} }}\n"
         )
     };
     let routes = format!("routes:\n{}{}", route("x"), route("y"));

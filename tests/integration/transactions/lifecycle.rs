@@ -98,7 +98,7 @@ async fn credentials_are_not_stored_so_a_restart_undoes_with_the_configured_ones
         "headers: { x-key: old_secret }",
     );
     let proxy = shop.proxy(&example).await;
-    let fields = "authorization: client_secret\r\ncookie: other\r\nidempotency-key: key_secret\r\n";
+    let fields = "prefer: respond-async\r\nauthorization: client_secret\r\ncookie: other\r\nidempotency-key: key_secret\r\n";
     let id = id_of(&client::ask(proxy.web(), "POST", "/orders", fields, BODY.as_bytes()).await);
     let sent = shop.received("shipment.do").await.fields;
     assert_eq!(

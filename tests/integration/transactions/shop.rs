@@ -196,7 +196,10 @@ pub(super) fn with(example: &str, line: &str) -> String {
     example.replace("      steps:", &format!("      {line}\n      steps:"))
 }
 
-/// An example whose clients get 202 at once.
+/// Header of a client that takes a 202.
+pub(super) const POLLS: &str = "prefer: respond-async\r\n";
+
+/// An example whose polling clients get 202 at once.
 pub(super) fn impatient(example: &str) -> String {
     with(example, "wait: 0s")
 }
@@ -206,7 +209,7 @@ pub(super) async fn post(proxy: SocketAddr, path: &str, key: &str) -> Answer {
         proxy,
         "POST",
         path,
-        &format!("idempotency-key: {key}\r\n"),
+        &format!("{POLLS}idempotency-key: {key}\r\n"),
         BODY.as_bytes(),
     )
     .await

@@ -138,7 +138,7 @@ transactions: {{ file: transactions.db }}
 clusters: {{ app: {{ endpoints: [127.0.0.1:9001] }} }}
 routes:
   - {{ match: {{ path: /new }}, cluster: app }}
-  - match: {{ path: /quick }}
+  - match: {{ method: POST, path: /quick }}
     allow: {{ users: {users:?} }}
     transaction: {{ answer: pay, pass: x-token, steps: [{{ name: pay, cluster: app, do: POST /quick }}] }}
 "

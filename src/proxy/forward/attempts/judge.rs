@@ -109,7 +109,7 @@ impl Forwarding<'_> {
         mut response: UpstreamResponse,
     ) -> NextStep {
         let attempt = &response.rest.attempt;
-        let has_other = self.cluster.has_other(index, &self.tried, self.among.as_ref());
+        let has_other = self.has_other(cx, index);
         let is_suspect = || {
             attempt.ending() == Ending::AnsweredFailure
                 && self.retries.retries_suspects()
@@ -199,6 +199,13 @@ impl Forwarding<'_> {
         }
     }
 
+    /// True if a retry could go to an endpoint other than `index`.
+    fn has_other(&self, cx: &RequestCx, index: usize) -> bool {
+        let now = cx.worker.tools.wheel.recent();
+        self.cluster
+            .has_other(index, cx.operation(), &self.ask(cx, cx.priority), now)
+    }
+
     /// Tells outlier detection how a request went here that had failed elsewhere.
     #[inline]
     fn compare(&mut self, cx: &RequestCx, index: usize, went_well: bool) {
@@ -220,7 +227,7 @@ impl Forwarding<'_> {
         let now = cx.worker.tools.wheel.recent();
         let has_broken =
             exposure == Exposure::Maybe && matches!(trigger, RetryTrigger::Reset | RetryTrigger::Stale);
-        if has_broken && !self.cluster.has_other(endpoint, &self.tried, self.among.as_ref()) {
+        if has_broken && !self.has_other(cx, endpoint) {
             // A process that is dying still accepts connections. One that was tried before may be back by now.
             self.tried.clear();
         }
@@ -230,7 +237,7 @@ impl Forwarding<'_> {
             trigger,
             pushback: wish.pushback,
             binds_only_here: wish.binds_only_here,
-            has_other: self.cluster.has_other(endpoint, &self.tried, self.among.as_ref()),
+            has_other: self.has_other(cx, endpoint),
             is_replayable: cx.replay.is_repeatable(),
             left: cx.time.clock.borrow().left(now),
         };

@@ -36,11 +36,11 @@ use crate::forward::attempt::{
 use crate::forward::attempt_guard::request_permit;
 use crate::forward::body::Streaming;
 use crate::forward::hedge::{self, Hedged};
-use crate::forward::repeat::{is_replaced, may_repeat};
+use crate::forward::repeat::{is_replaced, may_repeat, writes_despite_method};
 use crate::forward::request_head::{RequestHead, time_limit};
 use crate::forward::response_head::{Forwarded, ResponseWriter};
 use crate::forward::retry_advice::retryable;
-use crate::forward::{copy, sidecar};
+use crate::forward::{copy, shares, sidecar};
 use crate::leader::GroupRequest;
 use crate::leader::tie::{Tie, while_tied};
 use crate::request::caller::Caller;
@@ -303,7 +303,7 @@ impl<'a> Forwarding<'a> {
             _ if self.is_retry => false,
             // A PUT that is repeated after another client's PUT would undo that.
             Some(retry) if self.is_write() && matches!(retry.methods, RetryMethods::Idempotent) => false,
-            Some(retry) => may_repeat(retry, &cx.method, self.request.entered, self.head.headers),
+            Some(retry) => may_repeat(retry, cx, self.request.entered, self.head.headers),
             None => false,
         };
         self.retries.set_repeatable(is_repeatable);
@@ -551,13 +551,13 @@ impl<'a> Forwarding<'a> {
             request: &request,
             early: self.request.early,
         };
-        let may_hedge = !self.is_retry && !self.is_write();
+        let may_hedge = !self.is_retry && !self.is_write() && !writes_despite_method(cx);
         let plan = self
             .request
             .route
             .hedge
             .as_deref()
-            .filter(|_| may_hedge && !forbids_repetition(self.head.headers));
+            .filter(|_| may_hedge && !forbids_repetition(&cx.method, self.head.headers));
         if let Some(plan) = plan.filter(|plan| hedge::is_covered(plan, cx, &request, &target)) {
             let ask = Ask {
                 needs: AttemptNeeds::of_copy(self.hash),
@@ -700,10 +700,7 @@ pub(crate) fn choose_cluster(
             keys,
         } => {
             let key = first_hash(keys, &request.key_source(cx, headers));
-            let choice = match key {
-                Some(key) => split.by_key(key),
-                None => split.by_draw(cx.worker.rng.borrow_mut().next_u64()),
-            };
+            let choice = shares::choose(cx, split, clusters, key);
             clusters.get(choice).copied().ok_or(Reason::NoUpstream)
         }
     }

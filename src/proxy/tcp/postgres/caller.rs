@@ -81,10 +81,6 @@ impl Caller for SessionCaller<'_> {
     async fn has_given_up(&mut self, _: &Wheel) -> bool {
         self.has_left()
     }
-
-    fn may_have_closed(&self) -> bool {
-        self.has_left()
-    }
 }
 
 impl WaitingClient for SessionCaller<'_> {
