@@ -5,7 +5,6 @@ listeners:
 
 routes:
   - cluster: consumer
-    consistency: leader
 
 clusters:
   consumer:

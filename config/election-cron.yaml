@@ -8,7 +8,6 @@ listeners:
 
 routes:
   - cluster: reports
-    consistency: leader
 
 clusters:
   reports:

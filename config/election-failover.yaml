@@ -5,7 +5,6 @@ listeners:
 
 routes:
   - cluster: scheduler
-    consistency: leader                 # reads too, because only one instance is active
 
 clusters:
   scheduler:

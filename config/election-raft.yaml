@@ -5,7 +5,6 @@ listeners:
 
 routes:
   - cluster: scheduler
-    consistency: leader
 
 clusters:
   scheduler:

@@ -21,6 +21,7 @@ routes:
     match: { path: /v3/watch }
     cluster: etcd
     operation: read
+    consistency: eventual               # a watch needs no leader, and stays open when the leader changes
     retry: off
     idle_timeout: off
 
@@ -28,11 +29,13 @@ routes:
     match: { path: [/etcdserverpb.KV/Range, /etcdserverpb.Watch/Watch] }
     cluster: etcd
     operation: read
+    consistency: eventual               # as for kv-read and watch
     # A member fails the reads that are under way when the leader changes.
     retry: { methods: all, retry_on: [connect_failure, refused_stream, reset, gateway_error, "grpc:unavailable"] }
 
   - name: rest
     cluster: etcd
+    consistency: eventual               # GET /health and /version must work without a leader
 
 clusters:
   etcd:

@@ -18,6 +18,7 @@ routes:
 
   - name: public
     cluster: accounts
+    consistency: eventual               # replicas serve these pages, however far they lag
 
 clusters:
   accounts:

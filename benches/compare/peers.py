@@ -223,7 +223,10 @@ POLICIES = {
     "limits too": ([], ["limits: { max_in_flight: 10000, max_in_flight_per_endpoint: 10000 }"]),
     "adaptive limit too": ([], ["adaptive_concurrency: { mode: observe }"]),
     # Nobody leads, which reads of this level do not mind.
-    "a leader too, eventual reads": ([], ["leader: { http: { path: /healthz, leader_when: { status: 299 }, epoch: /epoch } }"]),
+    "a leader too, eventual reads": (
+        ["consistency: eventual"],
+        ["leader: { http: { path: /healthz, leader_when: { status: 299 }, epoch: /epoch } }"],
+    ),
     "breakers of endpoints instead": (["circuit_breaker: { scope: endpoint }"], []),
 }
 

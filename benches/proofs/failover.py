@@ -159,7 +159,7 @@ routes:
       consistency: {{ policy: bounded_staleness, max_staleness: 5s }} }}
   - {{ {group.reads}, headers: {{ x-level: session }} }}, operation: read, cluster: group, timeout: 10s,
       consistency: {{ policy: read_your_writes, session: "header:x-client", token: {{ store: memory }} }} }}
-  - {{ {group.reads} }}, operation: read, cluster: group, timeout: 10s }}
+  - {{ {group.reads} }}, operation: read, cluster: group, timeout: 10s, consistency: eventual }}
   - {{ cluster: group, timeout: 10s }}
 clusters:
   group: {{ endpoints: [{endpoints}], leader: {group.leader} }}

@@ -19,7 +19,7 @@ routes:
   - { listeners: routed, match: { path: /call.grpc }, cluster: grpc }
   - { listeners: routed, match: { path: /tls }, cluster: tls }
   - { listeners: routed, match: { host: bench.test, path: /chat }, cluster: echo }
-  - { listeners: routed, match: { path_prefix: /leader }, cluster: replicated }
+  - { listeners: routed, match: { path_prefix: /leader }, cluster: replicated, consistency: eventual }
   - listeners: routed
     match: { path: /session }
     cluster: probed

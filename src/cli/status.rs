@@ -163,6 +163,12 @@ fn report(args: &StatusArgs, overview: &Value) -> String {
         let [subject, does, without] = ["subject", "does", "without"].map(|key| text(&protection[key]));
         _ = writeln!(out, "  {subject}: {}", format!("{does} {without}").trim_end());
     }
+    for (name, cluster) in members(&overview["clusters"]) {
+        if let Some(note) = cluster.get("note") {
+            _ = writeln!(out, "\nCluster {}", one_line(name));
+            paragraph(&mut out, "note", &text(note));
+        }
+    }
     for (name, listener) in members(&overview["listeners"]) {
         if let Some(reasons) = listener["reads"]["reasons"].as_array() {
             _ = writeln!(

@@ -289,7 +289,7 @@ object! {
         hash_balance_factor: Sp<Option<u32>> = "off" in (101, 10_000) for tenants;
         /// Prefers endpoints in the proxy's own zone (`runtime.zone`) as long as they have enough capacity.
         zone_aware: Sp<bool> = "true" for tenants;
-        /// In a cluster with a `leader`, the role that should serve reads for routes whose `consistency.read_from` is `any` or not set.
+        /// In a cluster with a `leader`, the role that should serve reads for routes whose `consistency.read_from` is `any` or not set. With `replica`, a route without a consistency level reads at `eventual`, if all its clusters have this setting.
         prefer: Sp<Prefer> = "none" for tenants;
     }
 }

@@ -113,12 +113,16 @@ pub(crate) fn resolve(config: &Config, out: &mut Diagnostics) -> Effective {
         if config.passes_on(route) {
             keep_only_written_timeouts(&mut policy);
         }
-        for index in route
-            .cluster_names()
-            .filter_map(|name| config.clusters.position(name))
-        {
-            super::by_preset::complete(&mut policy, &clusters[index].1);
+        let named = |name: &Sp<String>| config.clusters.position(name).map(|index| &clusters[index].1);
+        for cluster in route.cluster_names().filter_map(named) {
+            super::by_preset::complete(&mut policy, cluster);
         }
+        let fallback =
+            (policy.fallback.value.as_ref()).and_then(|fallback| named(fallback.cluster.as_ref()?));
+        super::read_level::complete(
+            &mut policy,
+            route.cluster_names().filter_map(named).chain(fallback),
+        );
         complete_policy(&mut policy);
         policy
     });

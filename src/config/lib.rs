@@ -42,6 +42,7 @@ pub mod policy;
 pub mod postgres;
 pub mod process;
 pub mod read;
+pub mod read_level;
 pub mod reference;
 pub mod render;
 pub mod replicate;

@@ -72,7 +72,7 @@ object! {
 }
 
 object! {
-    /// Makes a cluster stand for a Kubernetes Service in a mesh. It then inherits only the defaults that apply to the Services which a sidecar discovers by itself. Its routes have only the timeouts that you set explicitly, and if it has a `leader`, their `consistency` defaults to `leader`. As a shorthand, you can give just the value of `name`.
+    /// Makes a cluster stand for a Kubernetes Service in a mesh. It then inherits only the defaults that apply to the Services which a sidecar discovers by itself. Its routes have only the timeouts that you set explicitly. As a shorthand, you can give just the value of `name`.
     ClusterService = "cluster.service", short name {
         /// The Service port whose traffic goes to this cluster, as `NAME.NAMESPACE:PORT`.
         name: Option<Sp<String>> = none as "only routes use it";
@@ -138,12 +138,13 @@ pub fn with_services(
     }
     let policies = services.iter().map(|service| {
         let mut policy = policy.clone();
-        if let Some(index) = service
-            .written_cluster
+        let cluster = (service.written_cluster)
             .and_then(|name| document.config.clusters.position(name))
-        {
-            super::by_preset::complete(&mut policy, &document.effective.clusters[index].1);
+            .map(|index| &document.effective.clusters[index].1);
+        if let Some(cluster) = cluster {
+            super::by_preset::complete(&mut policy, cluster);
         }
+        super::read_level::complete(&mut policy, cluster);
         effective::complete_policy(&mut policy);
         policy
     });

@@ -81,7 +81,7 @@ pub(crate) fn settings(
         idle_timeout: written.idle_timeout.value,
         terms: LeaderTerms {
             operation: written.operation.value,
-            policy: policy::consistency(&written.consistency),
+            policy: policy::consistency(&bellwether_config::read_level::of_tcp(written)),
             on_leader_change: written.on_leader_change.value,
         },
         allow: allow::networks(Some(&written.allow.0).filter(|networks| !networks.is_empty()), cx),

@@ -18,8 +18,8 @@ use crate::yaml::{Keys, digest, keys, line, scalar};
 const MAX_ANSWERS: usize = 50_000;
 /// Stands for the endpoints of a Service; nothing connects to it.
 const ENDPOINTS: &str = "endpoints: [\"192.0.2.1:80\"]";
-/// Warnings that the rest of a question causes: an unused cluster, a route without `consistency`, a listener without TLS.
-const ABOUT_STAND_INS: [&str; 3] = ["W0505", "W0515", "W0633"];
+/// Warnings that the rest of a question causes: an unused cluster, a listener without TLS.
+const ABOUT_STAND_INS: [&str; 2] = ["W0505", "W0633"];
 /// Hints that a condition takes fewer requests than it seems to, which leaves the others open.
 const ABOUT_PATTERNS: [&str; 2] = ["H0710", "H0717"];
 

@@ -90,7 +90,7 @@ async fn a_read_does_not_wait_for_a_replica_if_there_is_none() {
 
 #[tokio::test]
 async fn ack_holds_for_every_status_and_turns_no_error_into_a_success() {
-    let (nodes, failing) = site("ack: { copies: all, within: 300ms }").await;
+    let (nodes, failing) = site("consistency: eventual, ack: { copies: all, within: 300ms }").await;
     let accept = "ack: { copies: all, within: 100ms, on_timeout: accept }";
     let accepting = started(&config(Front::Http, &nodes, accept, "")).await;
     for (status, failed, accepted, told) in [

@@ -77,7 +77,7 @@ pub(crate) async fn in_front_of(services: &[Service], registry: &str) -> Proxy {
 pub(crate) fn electing(services: &[Service], registry: &str) -> String {
     let addresses: Vec<String> = services.iter().map(Service::address).collect();
     format!(
-        "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: app\n    consistency: leader\n    timeout: 30s\nclusters:\n  \
+        "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: app\n    timeout: 30s\nclusters:\n  \
          app:\n    endpoints: [{}]\n    health_check: {{ path: /healthz, interval: 300ms, timeout: 300ms }}\n    leader: {{ \
          elect: 2s, hold: {{ max_wait: 20s, min_between: 1ms }}, {registry} }}\n",
         addresses.join(", ")
@@ -321,6 +321,14 @@ async fn one_endpoint_gets_all_requests_and_hears_that_it_leads() {
         .fields
         .get("x-bellwether-epoch")
         .map(str::to_owned);
+    for _ in 0..10 {
+        assert_eq!(crate::support::client::get(proxy.web(), "/").await.text(), "a");
+    }
+    let overview = proxy.admin_get("/api/v1/overview?name=app").await.json();
+    assert!(
+        overview["clusters"]["app"]["note"].is_null(),
+        "standbys are idle on purpose"
+    );
 
     let leads = asks(&proxy, &services[0]).await;
     assert_eq!(leads.status, 200);

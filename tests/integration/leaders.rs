@@ -7,7 +7,7 @@ use tokio_tungstenite::tungstenite::Message;
 
 use crate::support::client::{Answer, Client, ask, get};
 use crate::support::group::{
-    Member, Writes, config, group, held, leader_is, outcome, phase_is, three, write, write_later,
+    EVENTUAL, Member, Writes, config, group, held, leader_is, outcome, phase_is, three, write, write_later,
 };
 use crate::support::kubernetes::{Api, Lease, TOKEN};
 use crate::support::load::Load;
@@ -16,10 +16,10 @@ use crate::support::upstream::Upstream;
 use crate::support::{eventually_async, soon};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn writes_go_to_the_leader_and_reads_to_the_others() {
+async fn writes_go_to_the_leader_and_eventual_reads_to_the_others() {
     let members = three();
     members[1].leads(7);
-    let proxy = proxy(&(config(&members, "", "") + "    load_balancing: round_robin\n")).await;
+    let proxy = proxy(&(config(&members, EVENTUAL, "") + "    load_balancing: round_robin\n")).await;
     leader_is(&proxy, &members[1]).await;
     for number in 0..5 {
         assert_eq!(write(&proxy, &number.to_string()).await.text(), "b");
@@ -29,6 +29,72 @@ async fn writes_go_to_the_leader_and_reads_to_the_others() {
         readers.insert(get(proxy.listener("web"), "/x").await.text());
     }
     assert_eq!(readers.into_iter().collect::<Vec<_>>(), ["a", "c"]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reads_go_to_the_leader_unless_a_setting_asks_for_replicas() {
+    let members = three();
+    members[1].leads(7);
+    for (consistency, prefer, expected, has_note) in [
+        ("{}", "none", "b", true),
+        ("{}", "leader", "b", true),
+        ("{ wait_for_replica: 1s }", "none", "b", true),
+        ("leader", "replica", "b", false),
+        ("{ policy: leader, mode: ap }", "none", "b", false),
+        ("{}", "replica", "ac", false),
+        ("{ read_from: replica }", "none", "ac", false),
+        ("{ mode: ap }", "none", "ac", false),
+    ] {
+        let route = format!("    consistency: {consistency}\n");
+        let balancing = format!("    load_balancing: {{ policy: round_robin, prefer: {prefer} }}\n");
+        let proxy = proxy(&(config(&members, &route, "") + &balancing)).await;
+        leader_is(&proxy, &members[1]).await;
+        let mut readers = std::collections::BTreeSet::new();
+        for _ in 0..30 {
+            readers.insert(get(proxy.web(), "/x").await.text());
+        }
+        assert_eq!(String::from_iter(readers), expected, "{consistency}, {prefer}");
+        let overview = proxy.admin_get("/api/v1/overview?name=app").await.json();
+        let note = overview["clusters"]["app"]["note"].as_str();
+        assert_eq!(
+            note.map(|note| note.contains("`consistency: read_your_writes`")),
+            has_note.then_some(true),
+            "{consistency}, {prefer}"
+        );
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_bound_without_a_level_keeps_reads_from_a_replica_that_lags() {
+    let members = three();
+    members[1].leads(7);
+    for (member, position) in members.iter().zip([100, 100, 1]) {
+        member.set(|act| act.position = position);
+    }
+    let proxy = proxy(&config(&members, "    consistency: { max_staleness: 10 }\n", "")).await;
+    leader_is(&proxy, &members[1]).await;
+    eventually_async("the fresh replica is read", || async {
+        get(proxy.web(), "/x").await.text() == "a"
+    })
+    .await;
+    for _ in 0..30 {
+        assert_eq!(get(proxy.web(), "/x").await.text(), "a");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fallback_is_read_at_its_leader_whatever_the_first_cluster_prefers() {
+    let members = three();
+    members[1].leads(7);
+    let text =
+        config(&members, "    fallback: { cluster: app }\n", "").replace("- cluster: app", "- cluster: gone");
+    let gone = "  gone: { endpoints: [{ address: '127.0.0.1:1', role: leader }], leader: { static: true, hold: off }, \
+                load_balancing: { prefer: replica } }\n";
+    let proxy = proxy(&(text + gone)).await;
+    leader_is(&proxy, &members[1]).await;
+    for _ in 0..10 {
+        assert_eq!(get(proxy.web(), "/x").await.text(), "b");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -102,7 +168,7 @@ async fn writes_are_stamped_with_the_epoch_of_the_leader() {
 async fn a_write_waits_for_the_next_leader_when_the_last_one_dies() {
     let members = three();
     members[0].leads(1);
-    let proxy = proxy(&config(&members, "", "")).await;
+    let proxy = proxy(&config(&members, EVENTUAL, "")).await;
     assert_eq!(write(&proxy, "1").await.text(), "a");
     members[0].upstream.stop();
     // Or one could be sent into a connection that is just being closed.
@@ -128,7 +194,7 @@ async fn a_write_waits_for_the_next_leader_when_the_last_one_dies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_that_are_refused_for_want_of_a_leader_open_no_breaker() {
     let members = three();
-    let proxy = proxy(&config(&members, "", "      hold: off\n")).await;
+    let proxy = proxy(&config(&members, EVENTUAL, "      hold: off\n")).await;
     for _ in 0..25 {
         write(&proxy, "1").await.is_refusal(503, "no_leader");
     }
@@ -163,7 +229,7 @@ async fn a_check_that_all_fail_stops_neither_reads_nor_writes() {
     let check = "    health_check: { path: /x, method: POST, expect_status: 299, interval: 50ms, unhealthy_threshold: 1 }\n";
     let members = three();
     members[0].leads(1);
-    let text = config(&members, "", "      hold: off\n") + check;
+    let text = config(&members, EVENTUAL, "      hold: off\n") + check;
     let proxy = Start::new(&text).start().await;
     leader_is(&proxy, &members[0]).await;
     eventually_async("all are down", || async {
@@ -189,7 +255,7 @@ async fn a_former_leader_that_was_ejected_gets_its_test_request() {
     a.leads(1);
     let cluster = "    slow_start: off\n    load_balancing: round_robin\n    \
                    outlier_detection: { rehearsals: false, base_ejection_time: 300ms, max_ejection_time: 400ms }\n";
-    let proxy = proxy(&(config(&members, "", "") + cluster)).await;
+    let proxy = proxy(&(config(&members, EVENTUAL, "") + cluster)).await;
     leader_is(&proxy, a).await;
     a.set(|act| act.writes = Writes::Breaks);
     let ejected = || async { proxy.metrics().await.sum("bellwether_ejections_active", &[]) };
@@ -612,7 +678,8 @@ async fn leadership_19_a_redirect_to_a_stranger_is_passed_on_and_one_to_a_member
 async fn leadership_25_content_says_whether_a_post_reads() {
     let members = three();
     members[0].leads(1);
-    let proxy = proxy(&config(&members, "    operation: { graphql: {} }\n", "")).await;
+    let route = format!("{EVENTUAL}    operation: {{ graphql: {{}} }}\n");
+    let proxy = proxy(&config(&members, &route, "")).await;
     // Until others are known to follow, the leader reads too.
     eventually_async("two follow", || async {
         let group = group(&proxy).await;

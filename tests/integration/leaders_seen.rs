@@ -9,7 +9,7 @@ use serde_json::json;
 
 use crate::support::client::{ask, get};
 use crate::support::eventually_async;
-use crate::support::group::{Writes, config, group, leader_is, three, write};
+use crate::support::group::{EVENTUAL, Writes, config, group, leader_is, three, write};
 use crate::support::proxy::{Proxy, proxy};
 use crate::support::upstream::Upstream;
 
@@ -28,7 +28,7 @@ async fn a_leader_that_fails_does_not_end_the_reads_of_the_others() {
     let members = three();
     members[0].leads(1);
     members[0].set(|act| act.writes = Writes::Fails);
-    let proxy = proxy(&config(&members, BREAKER, "")).await;
+    let proxy = proxy(&config(&members, &format!("{EVENTUAL}{BREAKER}"), "")).await;
     leader_is(&proxy, &members[0]).await;
     for _ in 0..3 {
         assert_eq!(write(&proxy, "x").await.text(), "not now");
@@ -210,7 +210,7 @@ async fn the_command_line_says_who_leads_and_holds_writes() {
 async fn explain_says_who_would_be_asked_and_why() {
     let members = three();
     members[1].leads(4);
-    let proxy = proxy(&config(&members, "", "")).await;
+    let proxy = proxy(&config(&members, EVENTUAL, "")).await;
     leader_is(&proxy, &members[1]).await;
     let leader = members[1].upstream.address().to_string();
     let (code, said) = run(&proxy, &["explain", "POST", "http://x/y", "--live"]);
@@ -235,7 +235,7 @@ async fn who_answers_is_counted_by_what_was_asked() {
     members
         .iter()
         .for_each(|member| member.set(|act| act.position = 9));
-    let proxy = proxy(&config(&members, "", "")).await;
+    let proxy = proxy(&config(&members, EVENTUAL, "")).await;
     leader_is(&proxy, &members[1]).await;
     write(&proxy, "x").await;
     get(proxy.listener("web"), "/x").await;
@@ -299,7 +299,7 @@ async fn how_stale_replicas_are_is_seen_in_quantiles() {
 async fn an_answer_says_which_way_its_request_went_to_those_who_may_know() {
     let members = three();
     members[1].leads(4);
-    let config = config(&members, "", "");
+    let config = config(&members, EVENTUAL, "");
     let trusting = config.replace(
         "  web: 127.0.0.1:0\n",
         "  web: { address: \"127.0.0.1:0\", trusted_proxies: [127.0.0.1/32] }\n",

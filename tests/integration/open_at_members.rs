@@ -19,14 +19,22 @@ async fn stream(proxy: &Proxy) -> Client {
     client
 }
 
+/// The least that sends reads to replicas.
+const fn reads(front: Front) -> &'static str {
+    match front {
+        Front::Tcp => "operation: read",
+        Front::Http => "consistency: eventual",
+    }
+}
+
 async fn ends(proxy: &Proxy, reason: &str) {
     assert_eq!(proxy.logged(|_| true).await["reason"], reason);
 }
 
 async fn a_frozen_replica_loses_its_streams_and_gets_no_new_ones(front: Front) {
     let nodes = pair();
-    let control = started(&config(front, &nodes, "operation: read", "max_age: 1h")).await;
-    let proxy = started(&config(front, &nodes, "operation: read", "max_age: 2s")).await;
+    let control = started(&config(front, &nodes, reads(front), "max_age: 1h")).await;
+    let proxy = started(&config(front, &nodes, reads(front), "max_age: 2s")).await;
     let _open = (stream(&control).await, stream(&proxy).await);
     nodes[1].set(|state| state.is_frozen = true);
     ends(&proxy, "no_endpoint").await;
@@ -37,7 +45,7 @@ async fn a_frozen_replica_loses_its_streams_and_gets_no_new_ones(front: Front) {
 async fn a_stream_ends_when_its_replica_is_too_stale(front: Front) {
     let nodes = pair();
     let bounded = "operation: read, consistency: { policy: bounded_staleness, max_staleness: 1s }";
-    let control = started(&config(front, &nodes, "operation: read", "")).await;
+    let control = started(&config(front, &nodes, reads(front), "")).await;
     let proxy = started(&config(front, &nodes, bounded, "")).await;
     let _open = (stream(&control).await, stream(&proxy).await);
     nodes[0].set(|state| state.position += 1);

@@ -113,7 +113,8 @@ async fn before(members: &[Member], responses: &str) -> Proxy {
         .map(|member| member.upstream.address().to_string())
         .collect();
     let text = format!(
-        "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: app\n    timeout: 30s\nclusters:\n  app:\n    \
+        "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: app\n    timeout: 30s\n    consistency: eventual\n\
+         clusters:\n  app:\n    \
          endpoints: [{}]\n    leader:\n      http: {{ path: /status, leader_when: {{ json: /leads, equals: true }}, \
          epoch: /term }}\n      interval: 50ms\n      timeout: 250ms\n      max_age: 20s\n      hold: 20s\n      \
          from_responses: {responses}\n",

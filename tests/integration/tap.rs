@@ -227,7 +227,7 @@ async fn clients_that_give_up_show_what_they_waited_for() {
 async fn a_cluster_with_a_leader_shows_holds_and_consistency() {
     let members = three();
     members[0].leads(1);
-    let proxy = proxy(&group::config(&members, "", "")).await;
+    let proxy = proxy(&group::config(&members, group::EVENTUAL, "")).await;
     leader_is(&proxy, &members[0]).await;
     let mut tap = Tap::open(&proxy, "").await;
     ask(

@@ -9,6 +9,7 @@ mod clusters;
 mod drills;
 mod hangs;
 mod harm;
+mod idle_replicas;
 mod members;
 pub(super) mod monitor;
 mod notices;

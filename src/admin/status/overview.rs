@@ -284,6 +284,7 @@ impl OverviewBuilder<'_> {
         let shares = Shares::of(cluster, now);
         json!({
             "size": cluster.endpoints.len(),
+            "note": super::idle_replicas::note(self.snapshot, cluster),
             "available": cluster.endpoints.iter().filter(|endpoint| cluster.is_reported_up(endpoint, now)).count(),
             "leader": group.as_ref().map(|group| json!({ "phase": group.phase, "endpoint": leader, "waiting": group.hold.waiting })),
             "endpoints": map(endpoints.iter().map(|endpoint| (&endpoint.label, self.endpoint(cluster, endpoint, group.as_ref(), &shares)))),

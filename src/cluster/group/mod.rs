@@ -127,10 +127,10 @@ impl Leadership {
         }
     }
 
-    /// True if a route has the level of its preset, which [`Strong::Native`] says in its policy, and every member serves that
-    /// level or fails. Without a leader any member is then asked, unchanged: its client may accept old data.
+    /// True if a route has the default level, and every member serves that level or fails. Without a leader any member is then
+    /// asked, unchanged: its client may accept old data.
     pub fn leaves_freshness_to_members(&self, route: &ReadPolicy) -> bool {
-        route.strong == Strong::Native && self.local_read.is_some()
+        route.is_level_default && self.local_read.is_some()
     }
 
     /// True if responses or probes name the positions of members.

@@ -4,14 +4,15 @@
 //! Without this check, clients would notice only in a failover that one is missing. `eventual` needs nothing, and a
 //! default is not checked.
 
-use super::super::cluster::{Cluster, Prefer};
+use super::super::cluster::Cluster;
 use super::super::diagnostic::{Diagnostic, Diagnostics};
 use super::super::effective::Effective;
 use super::super::leader::{Leader, Preset};
 use super::super::policy::{Consistency, ConsistencyPolicy, OnAckTimeout, OperationKind, Policy, TokenStore};
+use super::super::route::Route;
 use super::super::table::Word as _;
 use super::super::units::{MaxStaleness, Scalar as _};
-use super::super::{Config, Sp, Span, advice, by_preset};
+use super::super::{Config, Sp, Span, advice, read_level};
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
     let mut checked = std::collections::HashSet::new();
@@ -36,7 +37,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
             let index = config.clusters.position(cluster);
             if let Some((_, settings)) = index.and_then(|index| effective.clusters.get(index)) {
                 ack(cluster, settings, policy, out);
-                unchosen_level(cluster, settings, policy, out);
+                cache(config, route, policy, cluster, settings, out);
             }
         }
     }
@@ -46,8 +47,9 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
         .flat_map(|(_, listener)| listener.all_tcp());
     // Levels with sessions are refused on TCP listeners in any case.
     for tcp in tcp.filter(|tcp| !needs_session(tcp.consistency.policy.value)) {
+        let consistency = read_level::of_tcp(tcp);
         for cluster in tcp.cluster_names() {
-            promise(config, effective, &tcp.consistency, cluster, Spoken::Bytes, out);
+            promise(config, effective, &consistency, cluster, Spoken::Bytes, out);
         }
     }
 }
@@ -75,7 +77,11 @@ fn promise(
     spoken: Spoken,
     out: &mut Diagnostics,
 ) {
-    let level = &promised.policy;
+    let mut level = promised.policy.clone();
+    if let Some(bound) = promised.max_staleness.as_ref().filter(|_| !level.is_written()) {
+        // The bound has chosen the level.
+        level.span = bound.span;
+    }
     if !level.is_written() || level.value == ConsistencyPolicy::Eventual {
         return;
     }
@@ -91,6 +97,9 @@ fn promise(
         return;
     }
     let Some(leader) = &cluster.leader.value else {
+        if !promised.policy.is_written() {
+            return;
+        }
         let (word, name) = (level.value.word(), &name.value);
         out.push(
             Diagnostic::error(
@@ -114,7 +123,7 @@ fn promise(
     };
     match level.value {
         ConsistencyPolicy::Eventual | ConsistencyPolicy::Leader => {}
-        ConsistencyPolicy::Strong => strong(name, cluster, leader, level, spoken, out),
+        ConsistencyPolicy::Strong => strong(name, cluster, leader, &level, spoken, out),
         ConsistencyPolicy::BoundedStaleness => {
             let is_time = promised
                 .max_staleness
@@ -196,20 +205,52 @@ fn unused_session(consistency: &Consistency, out: &mut Diagnostics) {
     }
 }
 
-/// Most applications expect to see their own writes, which `eventual` does not give them.
-fn unchosen_level(name: &Sp<String>, cluster: &Cluster, policy: &Policy, out: &mut Diagnostics) {
-    if by_preset::preset(cluster).is_some_and(|preset| preset.has_database())
-        && cluster.service.is_none()
-        && by_preset::leaves_reads_open(policy, cluster)
-        && cluster.load_balancing.prefer.value == Prefer::None
-        && policy.operation.kind.value == OperationKind::Auto
+/// E0545: nothing is cached at the default level, and only the operator knows how old a response may be.
+fn cache(
+    config: &Config,
+    route: &Route,
+    policy: &Policy,
+    name: &Sp<String>,
+    cluster: &Cluster,
+    out: &mut Diagnostics,
+) {
+    let (level, Some(leader)) = (&policy.consistency.policy, &cluster.leader.value) else {
+        return;
+    };
+    let named = (route.policy_name.as_ref()).and_then(|name| config.policies.get(name));
+    let is_of_defaults =
+        !route.policy.cache.is_written() && !named.is_some_and(|named| named.cache.is_written());
+    if policy.cache.value.is_none()
+        || level.is_written()
+        || level.value != ConsistencyPolicy::Leader
+        || policy.operation.kind.value == OperationKind::Write
+        // The owner of a Service can give it a leader at any time, which must not break the files of its callers.
+        || (is_of_defaults && cluster.service.is_some())
     {
-        out.push(
-            Diagnostic::warning("W0515", format!("reads of `{}` can miss a client's own writes", name.value))
-                .at(name.span, "without `consistency`, reads go to replicas no matter how far they lag")
-                .help(advice!("add " Add("consistency: read_your_writes") " to the route, or `eventual` if stale data is acceptable")),
-        );
+        return;
     }
+    let help = match leader.asks_positions() {
+        true => advice!(
+            "add " Add("consistency: read_your_writes")
+            " to the route, or `eventual` if clients may miss their own writes, or turn its `cache` off"
+        ),
+        false => advice!(
+            "add " Add("consistency: eventual")
+            " to the route if its responses may be stale, or turn its `cache` off"
+        ),
+    };
+    out.push(
+        Diagnostic::error(
+            "E0545",
+            format!("a `cache` in front of `{}` needs a consistency level", name.value),
+        )
+        .at(
+            name.span,
+            "this cluster has a leader, which serves every read by default",
+        )
+        .also(policy.cache.key, "so this would never be used")
+        .help(help),
+    );
 }
 
 /// Without positions, `ack` would fail each write after it has been executed.

@@ -138,6 +138,25 @@ fn every_key_of_a_route_compiles_on_a_service() {
 }
 
 #[test]
+fn a_cache_before_a_leader_is_refused_without_a_level_and_the_rest_goes_on() {
+    let with = |level: &str| {
+        let spec = format!(
+            "route: {{ allow: {{ peers: '@web' }}, cache: true, {level} }}\ncluster: {{ leader: etcd }}"
+        );
+        Mesh::new(&[policy("orders", "Service/orders/http", &spec)])
+    };
+    let refused = with("");
+    refused.assert_says("needs a consistency level");
+    assert!(!refused.callers_get("cache: true") && refused.callers_get("leader:"));
+    assert!(!admitted(&refused.pod("orders"), "GET :8080/").contains("stranger"));
+    refused.pod("web");
+
+    let accepted = with("consistency: eventual");
+    accepted.assert_says("orders: Accepted\n");
+    assert!(accepted.callers_get("cache: true"));
+}
+
+#[test]
 fn the_narrowest_target_wins_and_then_the_oldest_policy() {
     let route = "
 kind: HTTPRoute

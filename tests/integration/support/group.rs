@@ -13,6 +13,9 @@ use super::eventually_async;
 use super::proxy::Proxy;
 use super::upstream::Upstream;
 
+/// The line of a route whose reads go to replicas.
+pub(crate) const EVENTUAL: &str = "    consistency: eventual\n";
+
 /// What a member says and does.
 #[derive(Clone, Debug)]
 pub(crate) struct Act {

@@ -104,6 +104,8 @@ pub enum Strong {
 pub struct ReadPolicy {
     /// Promised level.
     pub level: ConsistencyLevel,
+    /// True if the level is `leader` only because the route says nothing about its reads.
+    pub is_level_default: bool,
     /// Priority where the promise cannot be kept.
     pub choice: CapPreference,
     /// Treatment of a read for which no replica is fresh enough.
