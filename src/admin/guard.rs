@@ -3,7 +3,10 @@
 //! By default, an admin port is protected only by the loopback interface, which does not protect it from a browser on the
 //! same machine. So requests are refused if `Host` is not a name of this proxy (DNS rebinding) or if `Origin` is foreign.
 //! All requests except plain GETs must have a content type and a header that a web page can send only after a CORS
-//! preflight, which is never granted (cross-site request forgery). Changes from other machines require a token.
+//! preflight, which is never granted (cross-site request forgery).
+//!
+//! Loopback does not separate the users of a machine either. Without a token, commands, taps and the configuration are
+//! therefore only for root and the proxy's own user.
 //!
 //! Two kinds of requests can use any host name. The first are requests with a token, because a web page does not know it.
 //! The second are requests for metrics if the listener is `read_only`: scrapers use various names of this machine, and an
@@ -18,13 +21,14 @@ use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse as _, Response};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, Uri, header};
+use http::{Extensions, HeaderMap, HeaderValue, Method, Uri, header};
 
+use super::caller::AdminCaller;
 use super::context::AdminContext;
 use super::page;
 use super::paths::{self, HEARTBEAT, LEADS, LIVEZ, READYZ, STARTUPZ};
 use super::problem::Problem;
-use super::security::{Rights, Security, is_local};
+use super::security::{Rights, Security};
 use bellwether_net::PeerInfo;
 
 /// Header by which a request shows that it does not come from a web page.
@@ -32,6 +36,12 @@ pub const ADMIN_HEADER: &str = "x-bellwether-admin";
 
 /// Paths that need a body, but change nothing.
 const QUESTIONS: &[&str] = &["/api/v1/explain", "/api/v1/explain/sql"];
+
+/// Paths that show settings of the configuration, among which can be API keys.
+const CONFIGURATION: &[&str] = &["/api/v1/config", "/api/v1/routes", "/api/v1/explain"];
+
+/// Paths with which a pod stops its sidecar.
+const STOPS: &[&str] = &["/quitquitquit", "/api/v1/drain"];
 
 /// Middleware that applies the rules.
 pub(super) async fn check(
@@ -117,6 +127,9 @@ fn judge(security: &Security, metrics: &str, request: &Request) -> Result<(), Ac
             challenge: true,
         });
     }
+    if CONFIGURATION.contains(&path) {
+        require_owner_or_token(security, request.extensions())?;
+    }
     match plain {
         true => Ok(()),
         false => may_change(security, rights, request).map_err(AccessRefusal::from),
@@ -163,7 +176,16 @@ fn may_change(security: &Security, rights: Rights, request: &Request) -> Result<
     if security.read_only {
         return Err(Problem::new(403, "this listener is read-only (admin.read_only)"));
     }
-    require_operator(security, rights, request.extensions().get())
+    let is_in_same_pod = security.is_in_pod
+        && matches!(
+            request.extensions().get::<AdminCaller>(),
+            Some(AdminCaller::OtherUser | AdminCaller::Unidentified)
+        );
+    require_all_rights(rights)?;
+    match is_in_same_pod && STOPS.contains(&request.uri().path()) {
+        true => Ok(()),
+        false => require_owner_or_token(security, request.extensions()),
+    }
 }
 
 /// Refuses to show the requests of clients to any but an operator. A web page could not read them, but could take all taps.
@@ -177,7 +199,8 @@ pub(super) fn may_tap(security: &Security, request: &Parts) -> Result<(), Proble
                 .help("set admin.auth.bearer_token, and send it"),
         );
     }
-    require_operator(security, security.rights(headers), request.extensions.get())
+    require_all_rights(security.rights(headers))?;
+    require_owner_or_token(security, &request.extensions)
 }
 
 fn require_admin_header(headers: &HeaderMap) -> Result<(), Problem> {
@@ -190,18 +213,35 @@ fn require_admin_header(headers: &HeaderMap) -> Result<(), Problem> {
     Ok(())
 }
 
-fn require_operator(security: &Security, rights: Rights, peer: Option<&PeerInfo>) -> Result<(), Problem> {
+fn require_all_rights(rights: Rights) -> Result<(), Problem> {
     if rights != Rights::Everything {
         return Err(
             Problem::new(403, "this token is read-only").help("use the token of admin.auth.bearer_token")
         );
     }
-    if !security.needs_token() && !is_local(peer) {
-        return Err(
-            Problem::new(403, "from another machine this needs a token").help("set admin.auth.bearer_token")
-        );
-    }
     Ok(())
+}
+
+/// Refuses all callers but root and the proxy's user, unless tokens are configured. Those have been checked by now.
+fn require_owner_or_token(security: &Security, request: &Extensions) -> Result<(), Problem> {
+    const SET_TOKEN: &str = "set admin.auth.bearer_token";
+    if security.needs_token() {
+        return Ok(());
+    }
+    let (why, help) = match request.get::<AdminCaller>().copied().unwrap_or_default() {
+        AdminCaller::Owner => return Ok(()),
+        AdminCaller::OtherUser => (
+            "without a token, only root and the proxy's own user may do this",
+            "use `sudo`, or set admin.auth.bearer_token",
+        ),
+        AdminCaller::Unidentified => (
+            "the system does not tell which user has opened this connection",
+            "set admin.auth.bearer_token, or use a Unix socket as admin.address",
+        ),
+        AdminCaller::Forwarded => ("through a proxy this needs a token", SET_TOKEN),
+        AdminCaller::Remote => ("from another machine this needs a token", SET_TOKEN),
+    };
+    Err(Problem::new(403, why).help(help))
 }
 
 /// Host of a request. There must be exactly one `Host`, and an absolute target must agree with it.

@@ -13,6 +13,7 @@
 mod agenda;
 mod breakers;
 mod cache;
+mod caller;
 mod command;
 mod content;
 mod context;

@@ -30,6 +30,8 @@ pub struct Security {
     pub(crate) hosts: Vec<String>,
     /// TLS with its rules for clients; none for plain text.
     pub(crate) tls: Option<Arc<ServerTls>>,
+    /// True if the proxy is the sidecar of a pod, whose other containers run as other users and may stop it.
+    pub(crate) is_in_pod: bool,
 }
 
 /// A secret token, which is never shown.
@@ -78,7 +80,7 @@ pub(super) enum Rights {
 
 impl Security {
     /// Access rules of the configuration.
-    pub fn of(settings: &AdminSettings) -> Self {
+    pub fn of(settings: &AdminSettings, is_in_pod: bool) -> Self {
         let token = |secret: &Option<Arc<str>>| secret.as_deref().map(AdminToken::written);
         Self {
             read_only: settings.read_only,
@@ -88,6 +90,7 @@ impl Security {
             heartbeat_token: token(&settings.heartbeat_token),
             hosts: settings.address.host().map(str::to_owned).into_iter().collect(),
             tls: settings.tls.clone(),
+            is_in_pod,
         }
     }
 

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::ServiceExt as _;
 
+use super::caller::AdminCaller;
 use super::context::AdminContext;
 use super::seats::{MAX_CONNECTIONS, Seat, Seats};
 use super::security::Rights;
@@ -107,6 +108,7 @@ async fn connection(
     seat: Arc<Seat>,
     cancel: CancellationToken,
 ) {
+    let caller = AdminCaller::of(&io, &peer, rules.as_deref()).await;
     let tls = rules.as_ref().and_then(|rules| rules.security.load().tls.clone());
     let io = match tls {
         None => io,
@@ -124,6 +126,7 @@ async fn connection(
     };
     let client = Arc::new(AdminClient {
         peer,
+        caller,
         rules,
         seat,
         asked: Notify::new(),
@@ -159,6 +162,7 @@ async fn connection(
 /// Client of one connection.
 struct AdminClient {
     peer: PeerInfo,
+    caller: AdminCaller,
     rules: Option<Arc<AdminContext>>,
     seat: Arc<Seat>,
     asked: Notify,
@@ -184,7 +188,9 @@ impl AdminClient {
             .map(|value| (header::AUTHORIZATION, value.clone()))
             .collect();
         let mut request = request.map(axum::body::Body::new);
+        let caller = self.caller.of_request(request.headers());
         request.extensions_mut().insert(self.peer.clone());
+        request.extensions_mut().insert(caller);
         let Ok(response) = router.oneshot(request).await;
         let is_stream =
             response.body().size_hint().exact().is_none() && response.extensions().get::<Finite>().is_none();

@@ -899,6 +899,7 @@ routes:
     operation: { graphql: {} }
   - name: all
     cluster: db
+    consistency: eventual
 clusters:
   db:
     endpoints: [127.0.0.1:9001, 127.0.0.1:9002, 127.0.0.1:9003]

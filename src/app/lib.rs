@@ -410,6 +410,13 @@ fn open(
     })
 }
 
+/// Access rules of the admin listener; none if it is off. A sidecar that systemd runs shares its loopback interface with a
+/// whole machine, and not just with the containers of a pod.
+fn admin_security(plan: &compile::Plan) -> Option<Security> {
+    let is_in_pod = plan.profile == bellwether_config::Profile::Sidecar && !systemd::is_service();
+    Some(Security::of(plan.admin.as_ref()?, is_in_pod))
+}
+
 /// State that the admin listener shows and changes.
 fn context(
     parts: &worker::Parts,
@@ -429,7 +436,7 @@ fn context(
         log,
         readiness: Arc::new(Readiness::default()),
         control,
-        security: ArcSwap::from_pointee(plan.admin.as_ref().map_or_else(Security::default, Security::of)),
+        security: ArcSwap::from_pointee(admin_security(plan).unwrap_or_default()),
         config: ArcSwap::from_pointee(admin::ConfigText::of(document)),
         metrics_path: metrics_path.unwrap_or_else(|| "/metrics".to_owned()),
         started: SystemTime::now(),

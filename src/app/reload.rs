@@ -23,7 +23,7 @@ use super::supervisor::{Supervisor, Watched};
 use super::watch::{FileWatch, WatchOptions};
 use super::worker::WorkerOrder;
 use super::{mesh, preflight, replicas, report, scratch, systemd};
-use bellwether_admin::{ConfigText, Readiness, ReloadOutcome, ReloadReport, Security};
+use bellwether_admin::{ConfigText, Readiness, ReloadOutcome, ReloadReport};
 use bellwether_cluster::{Cluster, Endpoint, probe};
 use bellwether_config::Document;
 use bellwether_config::diagnostic::{Diagnostic, Diagnostics};
@@ -56,11 +56,26 @@ impl Supervisor {
         }
         let (mut requests, waiting) = match self.pending_reload.take() {
             Some(pending) => (pending.requests, Some(pending.sources)),
-            None => (ReloadRequests::new(trigger), None),
+            None => {
+                let earlier = self.tasks.config_writers.waiting.take();
+                (earlier.unwrap_or(ReloadRequests::new(trigger)), None)
+            }
         };
         requests.add(answer);
+        self.reload_for(requests, waiting);
+    }
+
+    /// Carries out a reload. `waiting` are the sources of the one that it replaces.
+    pub(super) fn reload_for(&mut self, requests: ReloadRequests, waiting: Option<NewSources>) {
         tokio::task::block_in_place(|| self.catch_up_with_access_files());
-        let report = match tokio::task::block_in_place(|| self.read_and_compile()) {
+        let was_open = self.tasks.config_writers.are_active();
+        let read = tokio::task::block_in_place(|| self.read_and_compile());
+        if was_open || self.tasks.config_writers.are_active() {
+            tracing::info!("the reload waits for a program that is writing the configuration");
+            self.tasks.config_writers.waiting = Some(requests);
+            return;
+        }
+        let report = match read {
             Ok(next) => match self.start_new_sources(&next.compiled.plan, waiting) {
                 Some(sources) => {
                     self.pending_reload = Some(PendingReload {
@@ -366,8 +381,8 @@ impl Supervisor {
         if let (Some(voter), Some(settings)) = (&self.voter, &self.plan.voter) {
             voter.update(settings.clone());
         }
-        if let Some(admin) = &self.plan.admin {
-            self.admin.security.store(Arc::new(Security::of(admin)));
+        if let Some(security) = crate::admin_security(&self.plan) {
+            self.admin.security.store(Arc::new(security));
         }
         for cluster in &snapshot.clusters {
             self.count_endpoints(cluster);
@@ -591,6 +606,9 @@ impl Supervisor {
             .chain(&bodies)
             .chain(&patterns)
             .filter(|_| plan.runtime.watch);
+        self.tasks
+            .config_writers
+            .follow(config.clone().cloned().collect());
         let certificates = plan.certificates.iter().flat_map(Certificates::files);
         let wanted: [(_, BTreeSet<_>); 2] = [
             (Watched::Config, config.cloned().collect()),

@@ -80,6 +80,11 @@ pub(crate) fn watchdog_interval() -> Option<Duration> {
     limit.map(|limit| (limit / 2).max(Duration::from_millis(1)))
 }
 
+/// True if a service manager runs this process and expects its notifications.
+pub(crate) fn is_service() -> bool {
+    env::var_os("NOTIFY_SOCKET").is_some()
+}
+
 /// Time limit for a notification, so that a service manager that does not read cannot stop the supervisor.
 const SEND_LIMIT: Duration = Duration::from_millis(500);
 

@@ -146,6 +146,13 @@ impl Io {
         }
     }
 
+    pub(super) const fn as_unix(&self) -> Option<&UnixStream> {
+        match &self.0 {
+            IoKind::Unix(stream) => Some(stream),
+            _ => None,
+        }
+    }
+
     pub(super) fn tls_server(stream: ServerStream) -> Self {
         Self(IoKind::TlsServer(Box::new(stream)))
     }

@@ -10,6 +10,7 @@ pub mod clock;
 pub mod drill;
 pub mod file;
 pub mod io;
+pub mod local_peer;
 pub mod lru;
 pub mod memory;
 pub mod proxy_protocol;

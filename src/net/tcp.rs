@@ -528,7 +528,7 @@ fn listening_inodes(table: &str, wanted: &SocketAddr) -> Vec<u64> {
 }
 
 /// Parses an address from `/proc/net/tcp`: 32-bit words in the machine's byte order, in hexadecimal.
-fn proc_ip(text: &str) -> Option<IpAddr> {
+pub(crate) fn proc_ip(text: &str) -> Option<IpAddr> {
     let mut bytes = [0; 16];
     for (word, chunk) in bytes.chunks_exact_mut(4).zip(0..text.len() / 8) {
         let digits = text.get(chunk * 8..chunk * 8 + 8)?;

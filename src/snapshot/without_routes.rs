@@ -28,6 +28,7 @@ impl Snapshot {
             generation: self.generation,
             hash: Arc::clone(&self.hash),
             mask: Arc::clone(&self.mask),
+            own_files: Arc::clone(&self.own_files),
             called: self.called.clone(),
             overload: self.overload,
             session_keys: Arc::clone(&self.session_keys),

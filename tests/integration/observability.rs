@@ -2,7 +2,7 @@
 
 use rustix::process::Signal;
 
-use crate::support::client::{Client, ask, get};
+use crate::support::client::{Client, Stream, ask, get};
 use crate::support::h2::{H2, uri};
 use crate::support::proxy::{Start, proxy, proxy_over, to, with};
 use crate::support::relay::{Version, over_both};
@@ -594,4 +594,107 @@ async fn a_stream_is_logged_and_counted(version: Version) {
         counted().await == [1.0, 1.0, 0.0, 1.0, 0.0]
     })
     .await;
+}
+
+/// Status of an admin request, sent to `address` by the user with this ID. Only root can name another than its own.
+async fn admin_status(user: u32, address: std::net::SocketAddr, request: &str) -> u16 {
+    // On Linux each thread has its own user, and a socket belongs to the user who creates it.
+    let connect = move || {
+        let user = rustix::process::Uid::from_raw(user);
+        rustix::thread::set_thread_res_uid(user, user, user).unwrap();
+        std::net::TcpStream::connect(address).unwrap()
+    };
+    let stream = std::thread::spawn(connect).join().unwrap();
+    stream.set_nonblocking(true).unwrap();
+    let mut client = Client::over(Stream::Tcp(tokio::net::TcpStream::from_std(stream).unwrap()));
+    let fields = "host: localhost\r\ncontent-type: application/json\r\nx-bellwether-admin: 1\r\n";
+    let (method, path) = request.split_once(' ').unwrap();
+    client
+        .send(crate::support::client::request(method, path, fields, b""))
+        .await;
+    client.answer_head().await.0
+}
+
+const FOR_THE_OWNER: [&str; 5] = [
+    "GET /api/v1/config",
+    "GET /api/v1/routes",
+    "GET /api/v1/tap",
+    "POST /api/v1/explain",
+    "POST /api/v1/reload",
+];
+
+#[tokio::test]
+async fn another_user_sees_the_status_and_stops_only_the_sidecar_of_a_pod() {
+    const NOBODY: u32 = 65_534;
+    if !rustix::process::geteuid().is_root() {
+        eprintln!("skipped: only root can act as another user");
+        return;
+    }
+    let upstream = Upstream::answers(200, "ok");
+    for (profile, is_service, stop) in [
+        ("edge", false, 403),
+        ("sidecar", true, 403),
+        ("sidecar", false, 202),
+    ] {
+        let start = Start::new(&format!("profile: {profile}\n{}", to(&[upstream.address()])));
+        let proxy = match is_service {
+            true => start.variable("NOTIFY_SOCKET", "absent").start().await,
+            false => start.start().await,
+        };
+        for request in [
+            "GET /livez",
+            "GET /metrics",
+            "GET /api/v1/overview",
+            "GET /api/v1/clusters",
+        ] {
+            assert_eq!(
+                admin_status(NOBODY, proxy.admin(), request).await,
+                200,
+                "{request}"
+            );
+        }
+        for request in FOR_THE_OWNER {
+            assert_eq!(
+                admin_status(NOBODY, proxy.admin(), request).await,
+                403,
+                "{request}"
+            );
+            assert_ne!(admin_status(0, proxy.admin(), request).await, 403, "{request}");
+        }
+        assert_eq!(
+            admin_status(NOBODY, proxy.admin(), "POST /quitquitquit").await,
+            stop,
+            "{profile}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_proxy_does_not_lend_its_user_to_its_clients() {
+    let config = |endpoint| {
+        format!(
+            "profile: sidecar\nlisteners:\n  web: {{ address: '127.0.0.1:0', trusted_proxies: 127.0.0.1 }}\n  \
+             bytes: {{ address: '127.0.0.2:0', tcp: {{ cluster: admin }} }}\nroutes: [{{ cluster: admin }}]\n\
+             clusters: {{ admin: {{ endpoints: ['{endpoint}'] }} }}\n"
+        )
+    };
+    let upstream = Upstream::answers(200, "ok");
+    let proxy = proxy(&config(upstream.address())).await;
+    proxy.reload(&config(proxy.admin())).await;
+    let user = rustix::process::geteuid().as_raw();
+    for listener in [proxy.web(), proxy.listener("bytes")] {
+        assert_eq!(admin_status(user, listener, "GET /api/v1/overview").await, 200);
+        for request in FOR_THE_OWNER.into_iter().chain(["POST /quitquitquit"]) {
+            assert_eq!(admin_status(user, listener, request).await, 403, "{request}");
+        }
+    }
+    assert_eq!(proxy.admin_get("/api/v1/config").await.status, 200);
+    // As another proxy of the same user would send it.
+    let forwarded = "host: localhost\r\nx-forwarded-for: 203.0.113.7\r\n";
+    assert_eq!(
+        ask(proxy.admin(), "GET", "/api/v1/config", forwarded, b"")
+            .await
+            .status,
+        403
+    );
 }

@@ -15,4 +15,5 @@ pub use host::{HostEvidence, host_evidence};
 pub use nftables::{InstalledRule, install, installed, remove};
 pub use rules::CaptureRules;
 pub(crate) use rules::TO_SIDECAR;
+pub(crate) use socket::find_socket;
 pub use socket::{is_from_own_user, is_local, is_redirected_to, original_destination, own_user};

@@ -29,12 +29,18 @@ pub fn own_user() -> u32 {
     rustix::process::geteuid().as_raw()
 }
 
-/// True if a socket of this process's user has connected from `source` to `destination`, and has received no data yet; see
-/// sock_diag(7).
-///
-/// # Errors
-/// The process may not use netlink.
-pub fn is_from_own_user(source: SocketAddr, destination: SocketAddr) -> io::Result<bool> {
+/// A TCP socket of this network namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct SocketFacts {
+    pub(crate) is_listening: bool,
+    /// A closed socket has the inode 0, and may be reported as root's.
+    pub(crate) inode: u32,
+    pub(crate) user: u32,
+    has_received_data: bool,
+}
+
+/// The socket that is connected from `source` to `destination`, or else one that listens at `source`; see sock_diag(7).
+pub(crate) fn find_socket(source: SocketAddr, destination: SocketAddr) -> io::Result<Option<SocketFacts>> {
     const BY_FAMILY: u16 = 20;
     const LISTENING: u8 = 10;
     /// `INET_DIAG_INFO`, the attribute with `tcp_info`.
@@ -53,20 +59,31 @@ pub fn is_from_own_user(source: SocketAddr, destination: SocketAddr) -> io::Resu
         &no_cookie,
     ];
     let found = match netlink::exchange(SOCK_DIAG, &netlink::request(BY_FAMILY, ACK, &query.concat())) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         found => found?,
     };
-    // `inet_diag_msg`. A closed socket has no inode, and may be reported as root's.
-    Ok(found.iter().any(|socket| {
-        let (state, user, inode) = (field(socket, 1), field(socket, 64), field(socket, 68));
+    // `inet_diag_msg`
+    Ok(found.iter().find_map(|socket| {
         let info = netlink::values(socket.get(72..).unwrap_or_default(), INFO).next();
         let data_segments_in = info
             .and_then(|info| field(info, 152))
             .map_or(0, u32::from_ne_bytes);
-        data_segments_in == 0
-            && state != Some([LISTENING])
-            && inode != Some([0; 4])
-            && user == Some(own_user().to_ne_bytes())
+        Some(SocketFacts {
+            is_listening: field(socket, 1)? == [LISTENING],
+            user: u32::from_ne_bytes(field(socket, 64)?),
+            inode: u32::from_ne_bytes(field(socket, 68)?),
+            has_received_data: data_segments_in > 0,
+        })
+    }))
+}
+
+/// True if a socket of this process's user has connected from `source` to `destination`, and has received no data yet.
+///
+/// # Errors
+/// The process may not use netlink.
+pub fn is_from_own_user(source: SocketAddr, destination: SocketAddr) -> io::Result<bool> {
+    Ok(find_socket(source, destination)?.is_some_and(|socket| {
+        !socket.has_received_data && !socket.is_listening && socket.inode != 0 && socket.user == own_user()
     }))
 }
 
