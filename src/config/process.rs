@@ -23,7 +23,7 @@ object! {
         dashboard: Sp<bool> = "true";
         /// Rejects all admin requests that would change something.
         read_only: Sp<bool> = "false";
-        /// Requires a bearer token for access to the admin listener.
+        /// Requires a bearer token for access to the admin listener. Without it, only root and the proxy's own user can send commands, open taps and read the configuration.
         auth: Option<Sp<AdminAuth>> = none;
         /// Serves the admin listener over TLS.
         tls: Sp<Option<ListenerTls>> = "off";
@@ -55,8 +55,8 @@ object! {
         zone: Option<Sp<String>> = none as "$BELLWETHER_ZONE";
         /// The namespace and service account of the application behind this proxy, as `NAMESPACE/ACCOUNT`. It decides which routes with `workloads` apply.
         workload: Option<Sp<String>> = none as "$BELLWETHER_WORKLOAD";
-        /// The secret keys for session tokens and sticky cookies, which should be the same on all proxies of a service. The first key signs and all are accepted, so that you can rotate them.
-        session_keys: Option<Sp<Many<Secret>>> = none as "a random key for each proxy";
+        /// The secret keys for session tokens and sticky cookies, which should be the same on all proxies of a service. The first key signs and all are accepted, so that you can rotate them. [Sticky sessions](edge.md#sticky-sessions) work across proxies without them.
+        session_keys: Option<Sp<Many<Secret>>> = none as "for session tokens, a random key for each proxy";
         /// Sheds load when the proxy itself runs short of memory, file descriptors or CPU.
         overload: Sp<Option<Overload>> = "{}" as "on";
         /// Makes the proxy slower to eject endpoints while it is short of CPU or memory itself, because they all look slow then. Explicit thresholds and timeouts are not affected.

@@ -27,11 +27,16 @@ pub const MAX_AGE: u32 = 3600;
 /// Start of the time of tokens, 2024, in seconds since 1970.
 const BEGINNING: u64 = 1_704_067_200;
 
-/// Keys for the signatures of tokens.
+/// Key of sticky cookies where none is configured. Changing it would end all sticky sessions at an upgrade.
+const COMMON_KEY: &[u8] = b"bellwether sticky cookie";
+
+/// Keys for the signatures of tokens and sticky cookies.
 #[derive(Debug)]
 pub struct Keyring {
     /// Keys, the first of which signs.
     keys: Vec<SigningKey>,
+    /// Signs sticky cookies instead of the first key, if no other proxy has that one.
+    common: Option<hmac::Key>,
 }
 
 struct SigningKey {
@@ -64,7 +69,19 @@ impl Keyring {
             id: digest::digest(&digest::SHA256, secret.as_ref()).as_ref()[0],
             key: hmac::Key::new(hmac::HMAC_SHA256, secret.as_ref()),
         });
-        Self { keys: keys.collect() }
+        Self {
+            keys: keys.collect(),
+            common: None,
+        }
+    }
+
+    /// Creates the keyring of a proxy without configured keys. Its own secret signs tokens, which must not be forged. Sticky cookies
+    /// must above all be valid at every proxy and after a restart, so their key is the same everywhere.
+    pub fn unconfigured(secret: Option<&[u8]>) -> Self {
+        Self {
+            common: Some(hmac::Key::new(hmac::HMAC_SHA256, COMMON_KEY)),
+            ..Self::new(secret)
+        }
     }
 
     /// Generates a random secret, for a proxy without configured keys.
@@ -79,7 +96,8 @@ impl Keyring {
 
     /// Signatures of a text that is not a token, one for each key; the first is that of the signing key.
     pub(crate) fn signatures(&self, text: &str) -> impl Iterator<Item = hmac::Tag> {
-        self.keys.iter().map(|key| hmac::sign(&key.key, text.as_bytes()))
+        let keys = self.common.iter().chain(self.keys.iter().map(|key| &key.key));
+        keys.map(|key| hmac::sign(key, text.as_bytes()))
     }
 
     /// Encodes and signs a token; `None` without a key. If the token grows too long, entries of the group `own` are the last to

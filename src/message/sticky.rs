@@ -1,7 +1,8 @@
 //! The cookie that keeps a client at one endpoint.
 //!
 //! The value is `1.EXPIRY.INDEX.SIGNATURE`. The signature covers the cookie's name, the expiry and the endpoint's address,
-//! so a client can neither read the address nor choose an endpoint nor stay longer. The index only saves a search.
+//! so the cookie does not show the address. With configured keys, a client can also neither test a guess of it, nor choose an
+//! endpoint, nor stay longer. The index only saves a search.
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
@@ -80,5 +81,35 @@ impl StickyCookie {
         let tag = keys.signatures(&self.signed_text(expiry, address)).next()?;
         let signature = BASE64_URL_SAFE_NO_PAD.encode(&tag.as_ref()[..SIGNATURE]);
         scope.set_cookie(name, &format!("1.{expiry}.{index}.{signature}"), *ttl)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ADDRESSES: [&str; 2] = ["10.0.0.1:80", "10.0.0.2:80"];
+
+    /// The endpoint that a proxy with `keys` finds in a cookie of `signer` for the second one, and whether it renews the cookie.
+    fn read(signer: &Keyring, keys: &Keyring) -> Option<(usize, bool)> {
+        let cookie = StickyCookie {
+            name: "e".to_owned(),
+            ttl: 100,
+        };
+        let text = cookie.signed_text(100, ADDRESSES[1]);
+        let tag = signer.signatures(&text).next().unwrap();
+        let signature = BASE64_URL_SAFE_NO_PAD.encode(&tag.as_ref()[..SIGNATURE]);
+        let line = HeaderValue::try_from(format!("e=1.100.1.{signature}")).unwrap();
+        let found = cookie.read(&[line], ADDRESSES.iter(), keys, 0)?;
+        Some((found.index, found.needs_renewal))
+    }
+
+    #[test]
+    fn only_configured_keys_tie_a_cookie_to_certain_proxies() {
+        let unconfigured = |secret: &str| Keyring::unconfigured(Some(secret.as_bytes()));
+        assert_eq!(read(&unconfigured("a"), &unconfigured("b")), Some((1, false)));
+        assert_eq!(read(&unconfigured("a"), &Keyring::new(["a"])), None);
+        // A cookie with the proxy's own key keeps its endpoint, and is replaced by one that all proxies accept.
+        assert_eq!(read(&Keyring::new(["a"]), &unconfigured("a")), Some((1, true)));
     }
 }

@@ -158,10 +158,10 @@ impl StateStore {
         xxhash_rust::xxh3::xxh3_64_with_seed(cluster.as_bytes(), self.seed)
     }
 
-    /// Keys that only this process has. Without a source of randomness there are none, and no session tokens.
+    /// Keys for a configuration that has none. Without a source of randomness there are no session tokens.
     pub(crate) fn session_keys(&self) -> Arc<Keyring> {
         let secret = self.session_secret();
-        Arc::new(Keyring::new((!secret.is_empty()).then_some(secret)))
+        Arc::new(Keyring::unconfigured((!secret.is_empty()).then_some(secret)))
     }
 
     /// Secret for signing session tokens; empty without a source of randomness.

@@ -1,4 +1,4 @@
-//! A route whose `weighted_clusters` have edits of headers, or a status in place of a cluster.
+//! The choice among `weighted_clusters`, and shares that have edits of headers, or a status in place of a cluster.
 
 use bellwether_core::Reason;
 use bellwether_message::request_field::RequestValues;
@@ -8,10 +8,54 @@ use crate::forward::attempts;
 use crate::forward::response_head::ClientResponse;
 use crate::request::Request;
 use crate::request::cx::RequestCx;
+use bellwether_cluster::Endpoint;
 use bellwether_headers::Headers;
-use bellwether_route::first_hash;
-use bellwether_snapshot::Target;
+use bellwether_route::{WeightedSplit, first_hash};
 use bellwether_snapshot::shares::{Share, Shares};
+use bellwether_snapshot::{ClusterId, Target};
+
+/// Index of the share of a request: by its key, else by its sticky cookie, else at random. `clusters` are those of the first shares.
+pub(crate) fn choose(
+    cx: &RequestCx,
+    split: &WeightedSplit,
+    clusters: &[ClusterId],
+    key: Option<u64>,
+) -> usize {
+    if let Some(key) = key {
+        return split.by_key(key);
+    }
+    let drawn = split.by_draw(cx.worker.rng.borrow_mut().next_u64());
+    // A status gets its share of all requests, with or without a cookie.
+    match drawn < clusters.len() {
+        true => with_session(cx, split, clusters).unwrap_or(drawn),
+        false => drawn,
+    }
+}
+
+/// Index of the first cluster for which the client has a sticky cookie, and which can serve it.
+fn with_session(cx: &RequestCx, split: &WeightedSplit, clusters: &[ClusterId]) -> Option<usize> {
+    let cookies = Some(&cx.edge.as_ref()?.cookies).filter(|cookies| !cookies.is_empty())?;
+    let snapshot = &cx.view.snapshot;
+    let mut in_use = (clusters.iter().enumerate())
+        .filter(|(index, _)| split.share(*index) > 0.0)
+        .filter_map(|(index, id)| Some((index, snapshot.cluster(*id)?)));
+    // If only some clusters kept their clients, those would collect all clients in time.
+    if in_use
+        .clone()
+        .any(|(_, cluster)| cluster.settings.sticky.is_none())
+    {
+        return None;
+    }
+    let now = cx.worker.since_epoch(cx.started).as_secs();
+    in_use.find_map(|(index, cluster)| {
+        let (cookie, endpoints) = (cluster.settings.sticky.as_ref()?, &cluster.endpoints);
+        let addresses = endpoints.iter().map(|endpoint| &*endpoint.label);
+        let named = cookie.read(cookies, addresses, &snapshot.session_keys, now)?;
+        let can_serve =
+            cluster.keeps_its_clients(named.index, cx.started) || endpoints.iter().any(Endpoint::is_usable);
+        can_serve.then_some(index)
+    })
+}
 
 /// Chooses a share, and treats the request as that says.
 pub(crate) async fn forward(
@@ -20,10 +64,8 @@ pub(crate) async fn forward(
     shares: &Shares,
     headers: &mut Headers,
 ) -> Result<ClientResponse, Reason> {
-    let choice = match first_hash(&shares.keys, &request.key_source(cx, headers)) {
-        Some(key) => shares.split.by_key(key),
-        None => shares.split.by_draw(cx.worker.rng.borrow_mut().next_u64()),
-    };
+    let key = first_hash(&shares.keys, &request.key_source(cx, headers));
+    let choice = choose(cx, &shares.split, &shares.clusters, key);
     match shares.entries.get(choice).ok_or(Reason::NoUpstream)? {
         Share::Status(direct) => Ok(ClientResponse::Local(direct.response(
             headers,

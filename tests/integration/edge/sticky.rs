@@ -136,3 +136,45 @@ async fn the_cookie_works_from_other_sites_where_these_may_send_credentials() {
         assert!(cookie.ends_with(wanted), "{cookie}");
     }
 }
+
+#[tokio::test]
+async fn without_keys_every_proxy_accepts_the_cookie() {
+    let (a, b) = (Upstream::named("a"), Upstream::named("b"));
+    let cookie = cookie_of(&proxy(&config("true", [&a, &b])).await, "a").await;
+    assert!(!cookie.contains("127.0.0.1"), "{cookie}");
+    let other = proxy(&config("true", [&b, &a])).await;
+    assert_eq!(reached(&other, &cookie).await, "a");
+    assert_eq!(reached(&other, "").await, "ab");
+}
+
+#[tokio::test]
+async fn a_client_stays_in_its_weighted_cluster_while_that_has_a_weight() {
+    let (a, b) = (Upstream::named("a"), Upstream::named("b"));
+    let split = |weights: &str, sticky: &str| {
+        format!(
+            "listeners: {{ web: '127.0.0.1:0' }}\nroutes: [{{ weighted_clusters: {{ {weights} }} }}]\nclusters:\n  \
+             a: {{ endpoints: ['{}'], sticky: true }}\n  b: {{ endpoints: ['{}'], sticky: {sticky} }}\n",
+            a.address(),
+            b.address()
+        )
+    };
+    let proxy = proxy(&split("a: 1, b: 0", "true")).await;
+    let cookie = cookie_of(&proxy, "a").await;
+    for (weights, sticky, is_kept) in [
+        ("a: 1, b: 99", "true", true),
+        (
+            "a: 1, b: { weight: 99, request_headers: { set: { x-b: b } } }",
+            "true",
+            true,
+        ),
+        ("a: 0, b: 99", "true", false),
+        ("a: 1, b: 99", "off", false),
+    ] {
+        proxy.reload(&split(weights, sticky)).await;
+        assert_eq!(
+            reached(&proxy, &cookie).await == "a",
+            is_kept,
+            "{weights} {sticky}"
+        );
+    }
+}
