@@ -19,6 +19,7 @@ listeners:
       client_auth: { mode: optional, ca: /etc/bellwether/tls/clients.crt, allowed_names: "*.partner.example" }
     proxy_protocol: optional
     trusted_proxies: [10.0.0.0/8, "fd00::/8"]
+    bellwether_proxies: 10.0.7.0/24
     timeouts: { tls_handshake: 5s, headers: 5s, body_idle: 20s, keep_alive: 60s, max_connection_age: 1h }
     limits:
       max_connections: 20000

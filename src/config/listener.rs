@@ -59,8 +59,10 @@ object! {
         sni: Option<Sp<List<SniEntry>>> = none;
         /// Whether connections begin with a PROXY protocol header (v1 or v2), in which a load balancer reports the client's address. It is accepted only from `trusted_proxies`.
         proxy_protocol: Sp<ProxyProtocolIn> = "off";
-        /// The addresses of the load balancers or proxies in front of this one, whose `X-Forwarded-*`, `Forwarded`, `x-bellwether-*` and PROXY protocol headers are trusted. `[]` also turns off the default trust between sidecars.
+        /// The addresses of the load balancers or proxies in front of this one, whose `X-Forwarded-*`, `Forwarded` and PROXY protocol headers are trusted. `[]` also turns off the default trust between sidecars.
         trusted_proxies: Option<Sp<Many<AddressItem>>> = none;
+        /// Those of `trusted_proxies` that are Bellwether proxies. Their [control headers](rewriting.md#control-headers) (`x-bellwether-*`) are accepted even in requests that they forward for a client.
+        bellwether_proxies: Option<Sp<Many<AddressItem>>> = none;
         /// The header in which `trusted_proxies` report the client's IP address, such as `x-real-ip` or `cf-connecting-ip`.
         client_ip_header: Option<Sp<HeaderName>> = none as "X-Forwarded-For, else Forwarded";
         /// Makes this a transparent proxy listener, which accepts only connections that are redirected by the firewall rules of `bellwether capture install`.

@@ -15,7 +15,8 @@ use super::grpc::GRPC_TIMEOUT;
 
 /// Number of milliseconds for which the sender waits for the response head.
 pub const DEADLINE: HeaderName = HeaderName::from_static("x-bellwether-deadline-ms");
-const ENVOY: HeaderName = HeaderName::from_static("x-envoy-upstream-rq-timeout-ms");
+/// The same in a mesh of Envoys.
+pub const ENVOY: HeaderName = HeaderName::from_static("x-envoy-upstream-rq-timeout-ms");
 /// Shortest `grpc-timeout` accepted from untrusted peers.
 const LEAST: Duration = Duration::from_millis(1);
 

@@ -104,6 +104,7 @@ impl Scheme {
 const MOST_HOPS: usize = 32;
 
 const FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
+const REAL_IP: HeaderName = HeaderName::from_static("x-real-ip");
 const PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 const PORT: HeaderName = HeaderName::from_static("x-forwarded-port");
@@ -223,6 +224,20 @@ impl TrustedProxies {
             return peer;
         }
         self.named_by(peer, headers)
+    }
+
+    /// True if a request says in any of the usual fields that `peer` has forwarded it for somebody else. An entry that is no
+    /// address counts too, because proxies write `unknown` for clients that they do not want to name.
+    pub fn reports_other_client(&self, peer: IpAddr, headers: &Headers) -> bool {
+        let is_other = |written: &[u8]| address(written) != Some(peer.to_canonical());
+        let mut lists = [FOR, REAL_IP].into_iter().chain(self.header.clone());
+        lists.any(|name| {
+            let entries =
+                lines_from_the_right(headers, name).flat_map(|line| line.split(|byte| *byte == b','));
+            entries.filter(is_there).any(is_other)
+        }) || lines_from_the_right(headers, header::FORWARDED)
+            .flat_map(elements_from_the_right)
+            .any(|element| parameter(element, "for").is_none_or(|value| is_other(&value)))
     }
 
     /// The client that an untrusted peer names, as a load balancer does that is missing from the list. Only for warnings.

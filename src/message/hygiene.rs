@@ -248,12 +248,17 @@ pub fn clean_request(headers: &mut Headers, peer: Trust) {
     // Also from trusted peers, which pass such names on from their clients.
     headers.remove_kinds(HeaderFlags::DISGUISED);
     if peer != Trust::Trusted && headers.has(HeaderFlags::OURS) {
-        headers.retain(|line| {
-            !line.kind.any(HeaderFlags::OURS)
-                || ANYBODYS.iter().any(|name| line.is(name))
-                || (peer == Trust::Sidecar && line.is(DEADLINE))
-        });
+        remove_control(headers, peer);
     }
+}
+
+/// Removes the fields with which only a trusted proxy may steer this one. A sidecar keeps its deadline.
+pub fn remove_control(headers: &mut Headers, sender: Trust) {
+    headers.retain(|line| {
+        !line.kind.any(HeaderFlags::OURS)
+            || ANYBODYS.iter().any(|name| line.is(name))
+            || (sender == Trust::Sidecar && line.is(DEADLINE))
+    });
 }
 
 /// Runs `clean`, and keeps the field `name`, which belongs to a forward proxy on the way and not to this one.

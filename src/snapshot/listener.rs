@@ -55,8 +55,10 @@ pub struct Listener {
     pub handshake_timeout: Duration,
     /// Expectation of a PROXY header from trusted peers; none if they send none.
     pub proxy_protocol: Option<proxy_protocol::Presence>,
-    /// Peers whose PROXY header, forwarding headers and `x-bellwether-*` are trusted.
+    /// Peers whose PROXY header and forwarding headers are trusted.
     pub trusted: TrustedProxies,
+    /// Value of `bellwether_proxies`.
+    pub bellwether_proxies: Option<Arc<crate::allow::AllowedNetworks>>,
     /// Maximum number of connections, over all workers.
     pub max_connections: Option<u32>,
     /// Maximum number of connections per client address, over all workers.
@@ -108,6 +110,8 @@ pub struct Listener {
     pub follows_addresses: bool,
     /// The result of [`Listener::without_routes`], which all connections share.
     pub without_routes: OnceLock<Arc<Self>>,
+    /// The copy whose routes also match the clients that a damaged file of addresses has lost. It is made when one of them arrives.
+    pub before_damage: OnceLock<Arc<Self>>,
 }
 
 /// HTTP/3 of a listener.
@@ -136,6 +140,7 @@ impl Listener {
             http3: self.http3.clone(),
             tls: self.tls.clone(),
             trusted: self.trusted.clone(),
+            bellwether_proxies: self.bellwether_proxies.clone(),
             metrics: Arc::clone(&self.metrics),
             postgres: self.postgres.clone(),
             captured_postgres: self.captured_postgres.clone(),
@@ -147,6 +152,7 @@ impl Listener {
             served_folders: self.served_folders.clone(),
             accept_from: self.accept_from.clone(),
             without_routes: OnceLock::new(),
+            before_damage: OnceLock::new(),
             ..*self
         }
     }
@@ -383,10 +389,13 @@ fn one(
         )
         .map(Arc::new),
         served_folders: ServedFolders::new(conditions(), |root| root.canonicalize().ok()).map(Arc::new),
+        bellwether_proxies: (listener.bellwether_proxies.as_deref())
+            .map(|networks| Arc::new(crate::allow::networks(Some(networks), cx))),
         accept_from: (listener.accept_from.as_deref())
             .map(|networks| Arc::new(crate::allow::networks(Some(networks), cx))),
         follows_addresses: cx.access_files.has_addresses(),
         without_routes: OnceLock::new(),
+        before_damage: OnceLock::new(),
         table,
         routes: indices,
         metrics: cx.registry.recorder().listener(&name.value),

@@ -322,6 +322,7 @@ const UNSEEN: &[&str] = &[
     // Not in the description of a snapshot.
     "mesh.egress.mode", "mesh.egress.name", "mesh.egress.rule.hosts", "mesh.egress.rule.http", "mesh.egress.rule.ports",
     "acme.dns.rfc2136.secret", "acme.external_account.hmac_key",
+    "listener.bellwether_proxies",
     "listener.accept_from", "listener.postgres.allow_roles", "listener.postgres.pinning_extensions", "listener.postgres.trust",
     "listener.postgres.consistency.on_lost", "endpoint.health_check_port", "endpoint.labels", "runtime.session_keys",
     "runtime.cache.max_size",

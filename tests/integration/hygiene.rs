@@ -118,7 +118,8 @@ async fn an_offer_to_speak_otherwise_with_us_changes_nothing_for_the_request() {
 async fn a_conflict_that_a_second_try_meets_is_no_certain_failure() {
     let (dies, knows) = (Upstream::resets(), Upstream::answers(409, ""));
     let cluster = "    load_balancing: round_robin\n    outlier_detection: off\n";
-    let proxy = proxy(&with("", cluster, &[dies.address(), knows.address()])).await;
+    let route = "    retry: { idempotency_key_header: idempotency-key }\n";
+    let proxy = proxy(&with(route, cluster, &[dies.address(), knows.address()])).await;
     let ask = async |web, key: &str| {
         let key = format!("idempotency-key: \"{key}\"\r\n");
         let answer = client::ask(web, "POST", "/pay", &key, b"hi").await;
@@ -473,6 +474,54 @@ async fn a_connection_that_was_announced_as_one_client_serves_no_other() {
                 let told = client.get("/").await.text();
                 assert_eq!(told.split(' ').nth(4), Some(port.as_str()), "{told}");
             }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_visitors_control_headers_do_not_pass_a_load_balancer() {
+    const CONTROL: &str = "x-bellwether-debug: 1\r\nx-bellwether-priority: critical\r\nx-bellwether-epoch: raft_term;9\r\n\
+                           x-bellwether-deadline-ms: 4000\r\nx-envoy-upstream-rq-timeout-ms: 4000\r\n\
+                           x-bellwether-repeat: never\r\n";
+    let upstream = Upstream::answers(200, "ok");
+    let visitor = "x-forwarded-for: 203.0.113.7\r\n";
+    let own_header = "    client_ip_header: cf-connecting-ip\n";
+    let cases: [(&str, &[(&str, bool)]); 4] = [
+        (
+            "",
+            &[
+                ("", true),
+                ("x-forwarded-for: 127.0.0.1\r\n", true),
+                (visitor, false),
+                ("x-forwarded-for: 127.0.0.9\r\n", false),
+                ("x-forwarded-for: unknown\r\n", false),
+                ("x-real-ip: 203.0.113.7\r\n", false),
+                ("forwarded: for=_hidden\r\n", false),
+            ],
+        ),
+        (
+            own_header,
+            &[("cf-connecting-ip: 203.0.113.7\r\n", false), (visitor, false)],
+        ),
+        ("    bellwether_proxies: 127.0.0.1\n", &[(visitor, true)]),
+        ("    bellwether_proxies: 127.0.0.2\n", &[(visitor, false)]),
+    ];
+    for (listener, requests) in cases {
+        let proxy = proxy(&trusting(&upstream).replace("routes:", &format!("{listener}routes:"))).await;
+        for (forwarding, is_accepted) in requests {
+            let answer = client::ask(proxy.web(), "GET", "/", &format!("{forwarding}{CONTROL}"), b"").await;
+            let got = upstream.last().fields;
+            let left = got
+                .get("x-bellwether-deadline-ms")
+                .and_then(|left| left.parse::<u32>().ok());
+            let effects = [
+                answer.fields.has("x-bellwether-endpoint"),
+                got.has("x-bellwether-priority"),
+                got.has("x-bellwether-epoch"),
+                left.is_some_and(|left| left <= 4000),
+            ];
+            assert_eq!(effects, [*is_accepted; 4], "{listener}{forwarding}");
+            assert!(got.has("x-bellwether-repeat"));
         }
     }
 }

@@ -10,6 +10,7 @@ use super::super::units::{ConfigAddress, ConfigHost, Scalar as _};
 use super::super::{Config, advice};
 use super::{Alternatives, cluster_exists, fleet, promises, sni};
 use crate::Cause;
+use crate::units::AddressItem;
 
 pub(super) fn check(config: &Config, out: &mut Diagnostics) {
     addresses(config, out);
@@ -28,6 +29,7 @@ pub(super) fn check(config: &Config, out: &mut Diagnostics) {
             http3(&name.value, listener, out);
         }
         client_ip_header(listener, out);
+        bellwether_proxies(listener, out);
         let named = |route: &super::super::route::Route| {
             route
                 .listeners
@@ -149,6 +151,44 @@ fn http3(name: &str, listener: &Sp<Listener>, out: &mut Diagnostics) {
     });
 }
 
+/// E0209: a Bellwether whose control headers would be removed all the same, because it is no trusted proxy.
+fn bellwether_proxies(listener: &Listener, out: &mut Diagnostics) {
+    let Some(named) = (listener.bellwether_proxies.as_ref()).filter(|_| listener.serves_http()) else {
+        return;
+    };
+    if out.has_errors_within(
+        listener
+            .trusted_proxies
+            .as_ref()
+            .map_or(named.span, |list| list.span),
+    ) {
+        return;
+    }
+    let may_be_trusted = |item: &AddressItem| {
+        let mut trusted = listener.trusted_proxies.iter().flat_map(|list| list.iter());
+        trusted.any(|trusted| match (&trusted.value, item) {
+            (AddressItem::Block(one), AddressItem::Block(other)) => {
+                one.contains(other) || other.contains(one)
+            }
+            (AddressItem::File(_), _) | (_, AddressItem::File(_)) => true,
+        })
+    };
+    if let Some(item) = named.iter().find(|item| !may_be_trusted(&item.value)) {
+        let trusted = listener.trusted_proxies.iter().flat_map(|list| list.iter());
+        let all: Vec<String> = (trusted.chain([item]))
+            .map(|item| match &item.value {
+                AddressItem::Block(block) => format!("\"{block}\""),
+                AddressItem::File(path) => format!("\"${{file:{}}}\"", path.display()),
+            })
+            .collect();
+        out.push(
+            Diagnostic::error("E0209", "`bellwether_proxies` must also be in `trusted_proxies`")
+                .at(item.span, "this is not a trusted proxy")
+                .help(advice!("write " Set("trusted_proxies: [{}]", all.join(", ")))),
+        );
+    }
+}
+
 fn client_ip_header(listener: &Listener, out: &mut Diagnostics) {
     let Some(name) = listener
         .client_ip_header
@@ -217,6 +257,7 @@ fn bytes_only(name: &str, listener: &Listener, out: &mut Diagnostics) {
         ),
     ];
     of_http.push((listener.client_ip_header.as_ref()).map(|name| ("client_ip_header", name.key)));
+    of_http.push((listener.bellwether_proxies.as_ref()).map(|list| ("bellwether_proxies", list.key)));
     of_http.push((!speaks_default).then_some(("protocols", listener.protocols.key)));
     for (what, key) in of_http.into_iter().flatten() {
         let message = format!("`{what}` has no effect on the TCP listener `{name}`");

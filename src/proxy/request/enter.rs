@@ -12,9 +12,9 @@ use http_body::Body as _;
 use crate::edge::edge_request::EdgeRequest;
 use crate::request::cx::RequestCx;
 use crate::request::view::{CALLED_ROUTE, ConnectionView, OWN_ROUTE};
-use crate::request::{extras, kubelet, passed, spans};
+use crate::request::{control, extras, kubelet, passed, spans};
 use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
-use bellwether_message::forwarded::Scheme;
+use bellwether_message::forwarded::{Scheme, Trust};
 use bellwether_message::grpc_web::WebCall;
 use bellwether_message::path::{PathDifference, Spellings};
 use bellwether_message::redirect::RedirectedRequest;
@@ -255,6 +255,10 @@ pub(crate) fn enter(
     let host = host_of(cx, &uri, headers, version)?;
     if uri.authority().is_some() && !headers.has(HeaderFlags::HOST) {
         headers.append(header::HOST, &host);
+    }
+    // Before the forwarding headers are settled, because they tell whose request this is.
+    if view.hop.trust() == Trust::Trusted && headers.has(HeaderFlags::OURS.or(HeaderFlags::ENVOY)) {
+        control::remove_visitors_headers(view, &cx.peer, headers);
     }
     if view.has_extras {
         extras::prepare(view, cx, &host, headers)?;

@@ -3,6 +3,7 @@
 pub(crate) mod admit;
 pub(crate) mod breaker;
 pub(crate) mod caller;
+mod control;
 pub(crate) mod cx;
 pub(crate) mod enter;
 pub(crate) mod extras;

@@ -272,7 +272,7 @@ impl ConnectionView {
 }
 
 /// True for a peer with a verified certificate, and for a process of this pod that calls an outbound listener.
-fn is_application_or_sidecar(listener: &Listener, peer: &PeerInfo) -> bool {
+pub(super) fn is_application_or_sidecar(listener: &Listener, peer: &PeerInfo) -> bool {
     let is_authenticated = peer.tls.as_ref().is_some_and(|tls| tls.chain.is_some());
     // Only local processes are redirected to an outbound listener.
     let is_local = listener.capture.is_some()

@@ -53,8 +53,8 @@ const SAMPLES: &[&str] = &[
     "route: { operation: { grpc: { descriptor_set: descriptors } } }",
     "route: { consistency: { policy: read_your_writes, session: client_ip, token: { store: memory } }, ack: {} }\ncluster: { leader: patroni }",
     "route: { consistency: { policy: bounded_staleness, max_staleness: 2s } }\ncluster: { leader: patroni }",
-    "route: { cluster: null, transaction: { answer: a, steps: [{ name: a, cluster: app, do: { request: POST /a }, undo: DELETE /a }, { name: b, cluster: app, do: POST /b }] } }\ntransactions: { file: transactions.db }",
-    "route: { cluster: null, transaction: { steps: [{ name: a, cluster: app, do: POST /a, confirm: POST /b, undo: DELETE /a }] } }\ntransactions: { file: transactions.db }",
+    "route: { cluster: null, match: { method: POST }, transaction: { answer: a, steps: [{ name: a, cluster: app, do: { request: POST /a }, undo: DELETE /a }, { name: b, cluster: app, do: POST /b }] } }\ntransactions: { file: transactions.db }",
+    "route: { cluster: null, match: { method: POST }, transaction: { steps: [{ name: a, cluster: app, do: POST /a, confirm: POST /b, undo: DELETE /a }] } }\ntransactions: { file: transactions.db }",
     "cluster: { endpoints: null, discovery: { dns: { name: 'a.test:80' } } }",
     "cluster: { endpoints: null, discovery: { dns: { name: _a._tcp.test, record: srv } } }",
     "cluster: { endpoints: null, discovery: { file: { path: text } } }",
@@ -100,7 +100,7 @@ const SAMPLES: &[&str] = &[
     "listener: { tls: { spiffe: 'spiffe://a/b' } }\nidentity: { cert: web.crt, key: web.key, ca: ca.pem }",
     "listener: { tls: { acme: { email: a@a.test, names: a.test, storage: acme, external_account: { key_id: a, hmac_key: abcd }, dns: { rfc2136: { server: 127.0.0.1, key_name: a, secret: abcd } } } } }",
     "listener: { tls: { acme: { email: a@a.test, names: a.test, storage: acme, dns: { command: /bin/sh } } } }",
-    "listener: { trusted_proxies: 10.0.0.0/8, client_ip_header: x-a, proxy_protocol: required }",
+    "listener: { trusted_proxies: 10.0.0.0/8, bellwether_proxies: 10.0.0.0/8, client_ip_header: x-a, proxy_protocol: required }",
     // Last, because of equals the first is taken, and a Service inherits less.
     "cluster: { endpoints: null, service: { name: 'a.b:80' }, discovery: { kubernetes: { service: a, namespace: b } } }\n\
      route: { listeners: web, match: { service: a.b } }\nlistener: { direction: outbound, original_destination: true }\n\
