@@ -1,13 +1,15 @@
 //! The reverse of a rewrite: addresses in a service's response, as its client must use them.
 //!
 //! A service whose prefix was replaced names its own paths in `Location` and in cookies. Some services know the prefix, and some
-//! mean another part of the site, so by default only a path that leads nowhere else is moved.
+//! mean another part of the site, or another host, so by default only a path that leads nowhere else is moved.
 
 use bellwether_headers::{Headers, ValueRef};
 use http::header::{self, HeaderName, HeaderValue};
 
 /// Header that tells a service which prefix was removed.
 pub const FORWARDED_PREFIX: HeaderName = HeaderName::from_static("x-forwarded-prefix");
+
+const FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 
 /// Addresses in responses that are changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -63,6 +65,10 @@ pub trait SiteRoutes {
     fn leads_back(&self, path: &str) -> bool;
     /// True if the client may be able to use this path as it is; for a cookie, also one below it.
     fn serves_elsewhere(&self, path: &str, is_cookie: bool) -> bool;
+    /// True if another route is written for exactly this host, and serves the path there.
+    fn serves_on_host(&self, host: &str, path: &str) -> bool;
+    /// True if another route is written for a host below this domain, and serves the path of a cookie there.
+    fn serves_below_domain(&self, domain: &str, path: &str) -> bool;
 }
 
 /// One rewritten request, whose response is to be changed.
@@ -108,9 +114,13 @@ impl ReverseRewrite<'_> {
         }
         let path = if path.is_empty() { "/" } else { path };
         if origin.is_empty() || is_same_authority(authority, self.client_host) {
-            return Some([origin, &self.moved(path, false)?, tail].concat());
+            let is_for_other_host = origin.is_empty() && names_host(path);
+            let moved = self.moved(path, false).filter(|_| !is_for_other_host)?;
+            return Some([origin, &moved, tail].concat());
         }
-        if !is_same_authority(authority, self.service_host?) {
+        if !is_same_authority(authority, self.service_host?)
+            || (self.mode == ReverseMode::Auto && self.site.serves_on_host(host_of(authority), path))
+        {
             return None;
         }
         // A service that asks for another scheme would be asked in the same way again, without end.
@@ -180,6 +190,13 @@ impl ReverseRewrite<'_> {
             && !pair
                 .get(..7)
                 .is_some_and(|start| start.eq_ignore_ascii_case("__Host-"));
+        // The last `Domain` counts (RFC 6265 section 5.3).
+        let domain = (attributes
+            .rsplit(';')
+            .filter_map(|attribute| attribute.split_once('=')))
+        .find(|(name, _)| name.trim().eq_ignore_ascii_case("domain"))
+        .map(|(_, domain)| domain.trim().trim_start_matches('.'))
+        .filter(|domain| !domain.is_empty() && !self.is_domain_of_service(domain));
         let mut out = pair.to_owned();
         for attribute in attributes.split(';') {
             let (name, value) = attribute.split_once('=').unwrap_or((attribute, ""));
@@ -191,7 +208,9 @@ impl ReverseRewrite<'_> {
                 continue;
             }
             out.push(';');
-            match self.cookie_path(value, may_narrow).filter(|_| is("path")) {
+            let may_move =
+                is("path") && domain.is_none_or(|domain| !self.may_be_for_other_host(domain, value));
+            match may_move.then(|| self.cookie_path(value, may_narrow)).flatten() {
                 Some(path) => out.extend([name, "=", &path]),
                 None => out.push_str(attribute),
             }
@@ -211,20 +230,38 @@ impl ReverseRewrite<'_> {
         (!moved.contains(';')).then_some(moved)
     }
 
+    /// True if the path of a cookie with this `Domain` may be one on another host of that domain.
+    fn may_be_for_other_host(&self, domain: &str, path: &str) -> bool {
+        if self.mode != ReverseMode::Auto {
+            return false;
+        }
+        let told = self.request.get(FORWARDED_HOST).and_then(ValueRef::as_str);
+        let hosts = || told.into_iter().chain([self.client_host]);
+        if !hosts().any(|host| covers(domain, host)) {
+            return true;
+        }
+        // Below its own prefix, and around the page that sets the cookie, a service means itself.
+        let is_own_path = !self.prefix.private.is_empty()
+            || rest_below(self.service_path(), path.trim_end_matches('/')).is_some();
+        let is_own_host = hosts().any(|host| host_of(host).eq_ignore_ascii_case(domain));
+        !is_own_path && (!is_own_host || self.site.serves_below_domain(domain, path))
+    }
+
     /// True for a domain that browsers would refuse, because it covers only the service's host.
     fn is_domain_of_service(&self, domain: &str) -> bool {
-        let domain = domain.trim_start_matches('.').to_ascii_lowercase();
-        let covers = |authority: &str| {
-            let host = authority
-                .split(':')
-                .next()
-                .unwrap_or_default()
-                .to_ascii_lowercase();
-            host.strip_suffix(&domain)
-                .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-        };
-        self.service_host.is_some_and(covers) && !covers(self.client_host)
+        self.service_host.is_some_and(|host| covers(domain, host)) && !covers(domain, self.client_host)
     }
+}
+
+fn host_of(authority: &str) -> &str {
+    authority.split(':').next().unwrap_or_default()
+}
+
+/// True if browsers send a cookie with this `Domain` to this authority.
+pub fn covers(domain: &str, authority: &str) -> bool {
+    let domain = domain.trim_start_matches('.').to_ascii_lowercase();
+    (host_of(authority).to_ascii_lowercase().strip_suffix(&domain))
+        .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
 }
 
 impl std::fmt::Debug for ReverseRewrite<'_> {
@@ -313,6 +350,12 @@ mod tests {
         fn serves_elsewhere(&self, path: &str, _: bool) -> bool {
             path.starts_with("/login") || path.starts_with("/items")
         }
+        fn serves_on_host(&self, _: &str, path: &str) -> bool {
+            path == "/published"
+        }
+        fn serves_below_domain(&self, _: &str, path: &str) -> bool {
+            path == "/published"
+        }
     }
 
     /// The header after a request for `public` + `/items` to `shop.example`. Another route serves `/login`.
@@ -379,6 +422,8 @@ mod tests {
         let strip = ("/app", "/");
         for (mode, prefixes, sent) in [
             (Auto, strip, "/login"),
+            (Auto, strip, "http://app.internal:9000/published"),
+            (All, strip, "/\\other.example/x"),
             (Auto, strip, "/outer/app/graph"),
             (All, strip, "/app/graph"),
             (All, strip, "graph"),
@@ -424,6 +469,23 @@ mod tests {
             ),
         ] {
             assert_eq!(reversed(mode, prefixes, &header::SET_COOKIE, sent), expected);
+        }
+    }
+
+    #[test]
+    fn a_cookie_for_another_host_keeps_its_path() {
+        let strip = ("/app", "/");
+        for (mode, prefixes, domain, sent, expected) in [
+            (Auto, strip, ".example", "/admin", "/admin"),
+            (Auto, strip, "other.example", "/admin", "/admin"),
+            (Auto, strip, "shop.example", "/published", "/published"),
+            (Auto, strip, "shop.example", "/admin", "/app/admin"),
+            (Auto, ("/", "/site"), "example", "/site", "/"),
+            (All, strip, "example", "/admin", "/app/admin"),
+        ] {
+            let cookie = |path| format!("a=1; Path={path}; Domain={domain}");
+            let got = reversed(mode, prefixes, &header::SET_COOKIE, &cookie(sent));
+            assert_eq!(got, cookie(expected));
         }
     }
 

@@ -14,10 +14,10 @@ use bellwether_headers::Headers;
 use bellwether_message::forwarded::Scheme;
 use bellwether_message::path::{self, Spellings};
 use bellwether_message::redirect::{Redirect, RedirectedRequest};
-use bellwether_message::reverse::{ReverseRewrite, SiteRoutes};
+use bellwether_message::reverse::{ReverseRewrite, SiteRoutes, covers};
 use bellwether_message::rewrite::Rewrite;
 use bellwether_message::template::TemplateValues;
-use bellwether_route::{MatchSettings, Mismatch, PathMatch, RequestView};
+use bellwether_route::{HostPattern, MatchSettings, Mismatch, PathMatch, RequestView};
 use bellwether_snapshot::{Action, Listener, Route};
 
 /// Changes the headers of the response to `sent`.
@@ -142,6 +142,22 @@ impl Site<'_> {
         false
     }
 
+    /// True if another route whose conditions are `wanted` forwards or answers requests, on a listener that the client can reach.
+    fn has_other_route(&self, wanted: impl Fn(&MatchSettings) -> bool) -> bool {
+        self.listeners.iter().any(|listener| {
+            let all = (0..).map_while(|index| Some((index, listener.table.settings(index)?)));
+            all.filter(|(_, conditions)| wanted(conditions))
+                .filter_map(|(index, _)| listener.route_at(&self.view.snapshot, Some(index)))
+                .any(|other| match &other.action {
+                    _ if other.name == self.route.name => false,
+                    // Such as the redirect from `www`, which leads back to the client's host.
+                    Action::Redirect(_) => false,
+                    Action::Direct(direct) => direct.status().as_u16() < 400,
+                    _ => true,
+                })
+        })
+    }
+
     /// True if a redirect of the whole site leads from this path to the same one on the client's host, as that to HTTPS does, or
     /// back to the service. A redirect that is written for exactly this path is meant to be followed, wherever it leads.
     fn stays_here(&self, redirect: &Redirect, condition: &PathMatch, path: &str) -> bool {
@@ -183,6 +199,23 @@ impl SiteRoutes for Site<'_> {
             return true;
         };
         (self.listeners.iter()).any(|listener| self.serves_at(listener, &path, is_cookie))
+    }
+
+    fn serves_on_host(&self, host: &str, path: &str) -> bool {
+        let is_named = |pattern: &HostPattern| matches!(pattern, HostPattern::Exact(name) if name.eq_ignore_ascii_case(host));
+        self.has_other_route(|conditions| {
+            conditions.hosts.iter().any(is_named) && conditions.path.matches(path)
+        })
+    }
+
+    fn serves_below_domain(&self, domain: &str, path: &str) -> bool {
+        let is_below = |pattern: &HostPattern| match pattern {
+            HostPattern::Exact(name) => covers(domain, name) && !name.eq_ignore_ascii_case(domain),
+            HostPattern::Suffix(name) => covers(domain, name),
+        };
+        self.has_other_route(|conditions| {
+            conditions.hosts.iter().any(is_below) && may_match_below(&conditions.path, path)
+        })
     }
 }
 

@@ -319,3 +319,29 @@ async fn the_tag_of_a_compressed_read_works_in_conditions() {
         assert_eq!(app.last().fields.get("if-range"), Some(tag));
     }
 }
+
+#[tokio::test]
+async fn cookies_and_redirects_for_another_host_stay() {
+    let app = Upstream::sends(
+        "HTTP/1.1 302 Found\r\nlocation: http://id.test.example/admin\r\nconnection: close\r\ncontent-length: 0\r\n\
+         set-cookie: a=1; Domain=test.example; Path=/admin\r\nset-cookie: b=1; Path=/admin\r\n\r\n",
+    );
+    let alone = below("/shop", "host: id.test.example", "", app.address());
+    let proxy = proxy(&alone).await;
+    let answer = get(&proxy, "/shop/", "").await;
+    assert_eq!(location(&answer), "/shop/admin");
+    let moved = "b=1; Path=/shop/admin";
+    assert_eq!(
+        answer.fields.all("set-cookie"),
+        ["a=1; Domain=test.example; Path=/shop/admin", moved]
+    );
+
+    let site = "routes:\n  - { match: { host: id.test.example }, cluster: app }\n";
+    proxy.reload(&alone.replace("routes:\n", site)).await;
+    let answer = get(&proxy, "/shop/", "").await;
+    assert_eq!(location(&answer), "http://id.test.example/admin");
+    assert_eq!(
+        answer.fields.all("set-cookie"),
+        ["a=1; Domain=test.example; Path=/admin", moved]
+    );
+}
