@@ -57,7 +57,7 @@ object! {
         /// Constant labels to add to every series.
         labels: Option<Sp<Map<String>>> = none;
         /// The upper bounds of the buckets in latency histograms.
-        buckets: Option<Sp<List<Duration>>> = none as "1ms … 10s";
+        buckets: Option<Sp<List<Duration>>> = none as "1ms … 5m";
         /// The maximum number of endpoints per cluster that get their own series. The rest are added up under `endpoint="other"`.
         max_endpoints: Sp<u32> = "100" in (0, 100_000);
         /// Which series are [exported while they are still 0](metrics.md#series-that-are-0). `auto` exports all of them, but leaves out unused routes and clusters if you have more than 100 of either.
@@ -80,7 +80,7 @@ object! {
         slower_than: Sp<Duration> = "1s" in (1, u32::MAX);
         /// The percentage of requests to log. Errors are never dropped by sampling.
         sample: Sp<Percent> = "100%";
-        /// The headers whose values are replaced by `***` if you log them in `fields`.
+        /// The headers whose values are replaced by `***` if you log them in `fields`. Those of the default are masked even if you leave them out.
         redact: Sp<Many<HeaderName>> = "[authorization, cookie, set-cookie, proxy-authorization]" as "authorization, cookie, set-cookie, proxy-authorization";
         /// Custom fields to add to each line. Their values are templates, which can also use `{query}`, `{scheme}`, `{header:NAME}` and `{response_header:NAME}`.
         fields: Option<Sp<Map<String>>> = none;

@@ -356,11 +356,30 @@ impl Bounds {
         }
     }
 
-    /// Default of `telemetry.metrics.buckets`: 1 ms to 10 s, dense around the usual response times.
+    /// Default of `telemetry.metrics.buckets`: 1 ms to 5 min, dense around the usual response times.
     pub fn latency() -> Self {
-        const MICROS: [u64; 16] = [
-            1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 75_000, 100_000, 250_000, 500_000, 750_000,
-            1_000_000, 2_500_000, 5_000_000, 7_500_000, 10_000_000,
+        const MICROS: [u64; 21] = [
+            1_000,
+            2_500,
+            5_000,
+            10_000,
+            25_000,
+            50_000,
+            75_000,
+            100_000,
+            250_000,
+            500_000,
+            750_000,
+            1_000_000,
+            2_500_000,
+            5_000_000,
+            7_500_000,
+            10_000_000,
+            15_000_000,
+            30_000_000,
+            60_000_000,
+            120_000_000,
+            300_000_000,
         ];
         Self::of_durations(&MICROS.map(Duration::from_micros))
     }

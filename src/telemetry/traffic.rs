@@ -428,9 +428,17 @@ mod tests {
     fn a_time_beyond_the_last_bucket_is_not_cut_off() {
         let recorder = Recorder::new(RecorderSettings::default());
         let route = recorder.route("a");
-        end(&route, WorkerId::new(0), 200, 60_000);
+        end(&route, WorkerId::new(0), 200, 600_000);
         route.sample(&mut TrafficSum::default());
         let p99 = route.recent.sum().quantile(0.99, recorder.buckets());
-        assert_eq!(p99.map(f64::round), Some(60_000.0));
+        assert_eq!(p99.map(f64::round), Some(600_000.0));
+    }
+
+    #[test]
+    fn the_default_buckets_tell_slow_responses_apart() {
+        let bounds = Bounds::latency();
+        let buckets = [12, 25, 50, 100, 200].map(|seconds| bounds.bucket(seconds * 1_000_000_000));
+        assert!(buckets.is_sorted_by(|faster, slower| faster < slower));
+        assert!(buckets[4] < bounds.upper().len());
     }
 }
