@@ -95,6 +95,7 @@ impl Supervisor {
             self.sockets.quic.steer();
         }
         self.pending_reload = None;
+        self.tasks.config_writers.waiting = None;
         bellwether_admin::end_drills(&self.admin);
         self.tell_systemd(|| systemd::stopping("draining"));
         tracing::info!(?min, ?max, "draining");
@@ -381,7 +382,7 @@ impl Supervisor {
         });
         self.replacement = Some(Replacement {
             task: started.abort_handle(),
-            has_missed_reload: self.pending_reload.is_some(),
+            has_missed_reload: self.pending_reload.is_some() || self.tasks.config_writers.waiting.is_some(),
             _orders: orders,
         });
     }

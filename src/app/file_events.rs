@@ -52,16 +52,16 @@ pub(super) struct Subscriber {
 
 #[derive(Debug, Default)]
 struct Writes {
-    /// Time of the first write since the file was last closed.
-    open_since: Option<Instant>,
+    /// For each file, the time of the first write since it was last closed.
+    open_since: BTreeMap<PathBuf, Instant>,
     was_closed: bool,
 }
 
 impl Subscriber {
-    /// True if a writer has begun within [`WRITER_PATIENCE`], and has not closed the file yet.
+    /// True if a writer has begun within [`WRITER_PATIENCE`], and has not closed its file yet.
     pub(super) fn has_open_writer(&self) -> bool {
-        let open_since = self.writes.lock().open_since;
-        open_since.is_some_and(|since| since.elapsed() < WRITER_PATIENCE)
+        let writes = self.writes.lock();
+        (writes.open_since.values()).any(|since| since.elapsed() < WRITER_PATIENCE)
     }
 
     /// True if a writer has closed or replaced a file since the last call.
@@ -69,15 +69,19 @@ impl Subscriber {
         std::mem::take(&mut self.writes.lock().was_closed)
     }
 
-    fn wake(&self, event: EventMask) {
-        if event.intersects(EventMask::CLOSE_WRITE | EventMask::MOVED_TO) {
-            *self.writes.lock() = Writes {
-                open_since: None,
-                was_closed: true,
-            };
+    fn wake(&self, path: &Path, event: EventMask) {
+        let mut writes = self.writes.lock();
+        let is_complete = event.intersects(EventMask::CLOSE_WRITE | EventMask::MOVED_TO);
+        writes.was_closed |= is_complete;
+        if is_complete || event.intersects(EventMask::DELETE | EventMask::MOVED_FROM) {
+            writes.open_since.retain(|file, _| !file.starts_with(path));
         } else if event.contains(EventMask::MODIFY) {
-            self.writes.lock().open_since.get_or_insert_with(Instant::now);
+            writes
+                .open_since
+                .entry(path.to_owned())
+                .or_insert_with(Instant::now);
         }
+        drop(writes);
         self.pending.notify_one();
     }
 }
@@ -124,6 +128,15 @@ impl FileEvents {
             }
         }
         drop(subscribers);
+        // The end of a write to a file that is no longer followed would go unnoticed.
+        let is_followed = |file: &PathBuf| {
+            let matches = |pattern: &PathBuf| {
+                pattern.parent() == file.parent()
+                    && glob::matches(pattern, file.file_name().unwrap_or_default())
+            };
+            wanted.contains(file) || wanted.iter().any(matches)
+        };
+        (self.subscriber.writes.lock().open_since).retain(|file, _| is_followed(file));
         let mut directories = DIRECTORIES.lock();
         for directory in parents(&wanted) {
             directories.acquire(directory);
@@ -168,7 +181,8 @@ impl WatchedDirectories {
             none => none.insert(start_watcher()?),
         };
         let changes = WatchMask::ALL_EVENTS - WatchMask::ACCESS - WatchMask::OPEN - WatchMask::CLOSE_NOWRITE;
-        let watch = watcher.watches.add(directory, changes)?;
+        // A writer may still have a file open that has been replaced, and must not be taken for a writer of the new one.
+        let watch = watcher.watches.add(directory, changes | WatchMask::EXCL_UNLINK)?;
         self.paths
             .entry(watch.clone())
             .or_default()
@@ -263,8 +277,8 @@ fn wake_subscribers(event: &Event<&OsStr>) {
         let patterns = below(path.with_file_name("*"))
             .filter(|(pattern, _)| event.name.is_some_and(|name| glob::matches(pattern, name)));
         // An event about a directory concerns everything below it.
-        for subscriber in below(path).chain(patterns).flat_map(|(_, all)| all) {
-            subscriber.wake(event.mask);
+        for subscriber in below(path.clone()).chain(patterns).flat_map(|(_, all)| all) {
+            subscriber.wake(&path, event.mask);
         }
     }
 }

@@ -1,11 +1,12 @@
-//! A reload that waits until its new clusters can serve.
+//! A reload that waits until its files are complete, or until its new clusters can serve.
 //!
 //! The sources of discovery that only the next configuration has are started ahead of it, with a channel of their own. Their
 //! first results become part of its first snapshot, and the sources then go on as those of the running configuration.
 //!
 //! Invariant: nothing here touches the running configuration before `adopt_sources`, so dropping a pending reload undoes it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,6 +14,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
+use super::file_events::FileEvents;
 use super::members::{BATCH, members_of};
 use super::namespaces::NamespaceTasks;
 use super::supervisor::Supervisor;
@@ -58,6 +60,42 @@ impl ReloadRequests {
     pub(super) fn add(&mut self, answer: Option<oneshot::Sender<ReloadReport>>) {
         self.is_unattended |= answer.is_none();
         self.answers.extend(answer);
+    }
+}
+
+/// The programs that are writing a watched file of the configuration, and the reload that waits for them. The watch cannot tell this,
+/// because it begins anew with each configuration, and is not the only cause of reloads.
+#[derive(Default)]
+pub(super) struct ConfigWriters {
+    files: BTreeSet<PathBuf>,
+    events: FileEvents,
+    pub(super) waiting: Option<ReloadRequests>,
+}
+
+impl ConfigWriters {
+    /// Follows these files from now on. **Blocks** if they are other ones than before.
+    pub(super) fn follow(&mut self, files: BTreeSet<PathBuf>) {
+        if files != self.files {
+            self.events.follow(&files);
+            self.files = files;
+        }
+    }
+
+    /// True if one of the files may be half written.
+    pub(super) fn are_active(&self) -> bool {
+        self.events.subscriber().has_open_writer()
+    }
+
+    /// Returns the waiting reload when the writers have finished. Can be cancelled and called again.
+    pub(super) async fn finished(&mut self) -> ReloadRequests {
+        // No event tells that a writer has run out of time.
+        while self.waiting.is_some() && self.are_active() {
+            _ = tokio::time::timeout(Duration::from_secs(1), self.events.next()).await;
+        }
+        match self.waiting.take() {
+            Some(requests) => requests,
+            None => std::future::pending().await,
+        }
     }
 }
 

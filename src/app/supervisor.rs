@@ -23,7 +23,7 @@ use super::access_files::{AccessFiles, AccessNews, Lifecycle};
 use super::acme::AcmeTask;
 use super::drain::{Leaving, Replacement};
 use super::namespaces::NamespaceTasks;
-use super::pending_reload::{self, PendingReload};
+use super::pending_reload::{self, ConfigWriters, PendingReload};
 use super::sockets::{Fresh, Sockets};
 use super::stop_times::StopTimes;
 use super::task_set::TaskSet;
@@ -127,6 +127,7 @@ pub(super) struct Tasks {
         TaskSet<Arc<str>, (heartbeat::HeartbeatSettings, Option<Arc<probe::CheckSettings>>)>,
     pub(super) leaders: TaskSet<Arc<str>, ()>,
     pub(super) watches: TaskSet<Watched, BTreeSet<PathBuf>>,
+    pub(super) config_writers: ConfigWriters,
     pub(super) access_files: AccessFiles,
     /// True if the latest reload was refused.
     pub(super) is_reload_refused: bool,
@@ -238,6 +239,7 @@ impl Supervisor {
                         self.reload(ReloadTrigger::File, None);
                     }
                 }
+                requests = self.tasks.config_writers.finished() => self.reload_for(requests, None),
                 () = pending_reload::is_due(&mut self.pending_reload) => self.resume_reload(),
                 Some(files) = self.inbox.certificate_files.recv() => self.reload_certificates(&files),
                 Some(news) = self.inbox.access_files.recv() => self.access_file_changed(&news, Lifecycle::Serving),

@@ -2,7 +2,8 @@
 //!
 //! Used for the configuration, certificates and file discovery. An event of the kernel (`file_events`) only starts a check.
 //! A check reads all files, waits for [`WatchOptions::settle`], reads them again, and repeats that until two readings are
-//! equal. Files that differ from the last report are then reported. A pattern of `include` counts as one file, made of all that it matches.
+//! equal and no writer has one of the files open. Files that differ from the last report are then reported. A pattern of
+//! `include` counts as one file, made of all that it matches.
 //!
 //! Invariants: equal content is never reported. A file that is missing, unreadable or empty is normally not reported, because it
 //! is probably being changed, or was damaged by accident. A file with many events causes at most one reading per
@@ -17,6 +18,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bellwether_config::glob;
+use bellwether_snapshot::access_files::pause;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -125,6 +127,11 @@ impl FileWatch {
                     Ok(look) => look,
                     Err(_shut_down) => return,
                 };
+                // A script can pause for much longer than `settle`, and the first half of a file is often valid.
+                if events.subscriber().has_open_writer() {
+                    tokio::time::sleep(pause(options.settle)).await;
+                    continue;
+                }
                 match files.see(prints) {
                     FilesSeen::Moving => tokio::time::sleep(options.settle).await,
                     FilesSeen::Still(changed) => break changed,
@@ -410,7 +417,31 @@ mod tests {
             file.write_all(piece.as_bytes()).unwrap();
             file.sync_all().unwrap();
         }
+        drop(file);
         scene.expect_once().await;
+    }
+
+    #[tokio::test]
+    async fn nothing_is_sent_until_every_writer_has_closed_its_file() {
+        let mut scene = Scene::new(hello).await;
+        let mut file = File::create(scene.path("file")).unwrap();
+        file.write_all(b"wo").unwrap();
+        fs::write(scene.path("fence"), "other").unwrap();
+        let early = tokio::time::timeout(Duration::from_millis(400), scene.changes.recv()).await;
+        assert!(early.is_err(), "{early:?}");
+        drop(file);
+        assert_eq!(scene.changes.recv().await.unwrap().len(), 2);
+    }
+
+    #[tokio::test]
+    async fn the_writer_of_a_file_that_has_been_replaced_holds_nothing_up() {
+        let mut scene = Scene::new(hello).await;
+        let mut former = File::create(scene.path("file")).unwrap();
+        fs::write(scene.path("next"), "world").unwrap();
+        fs::rename(scene.path("next"), scene.path("file")).unwrap();
+        former.write_all(b"late").unwrap();
+        let sent = tokio::time::timeout(Duration::from_secs(10), scene.expect_once()).await;
+        assert!(sent.is_ok());
     }
 
     #[tokio::test]

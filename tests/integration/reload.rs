@@ -529,3 +529,29 @@ async fn files_come_and_go_in_an_included_folder() {
     std::fs::remove_file(site).expect("a file");
     eventually_async("its route is gone", || responds(404)).await;
 }
+
+#[tokio::test]
+async fn a_file_that_its_writer_has_not_closed_is_not_applied_even_on_a_signal() {
+    use std::io::Write as _;
+
+    let first = "routes:\n  - direct_response: { body: new }\n";
+    let start =
+        crate::support::proxy::Start::new("listeners: { web: '127.0.0.1:0' }\ninclude: routes.yaml\n");
+    let start = start.file("routes.yaml", "routes: [{ direct_response: { status: 403 } }]\n");
+    let proxy = start.start().await;
+    let mut file = std::fs::File::create(proxy.folder().join("routes.yaml")).unwrap();
+    file.write_all(first.as_bytes()).unwrap();
+    for _ in 0..2 {
+        // Nothing may happen in this time, which is several times `debounce`.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(get(proxy.web(), "/").await.status, 403);
+        proxy.signal(Signal::HUP);
+    }
+    file.write_all(b"    allow: 192.0.2.1\n").unwrap();
+    drop(file);
+    eventually_async("the whole file applies", || async {
+        proxy.reloads("applied").await > 0.0
+    })
+    .await;
+    assert_eq!(get(proxy.web(), "/").await.status, 403);
+}
