@@ -8,6 +8,21 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::access_files::AccessInputs;
 
+/// What the proxy does with a path of its configuration. That tells which files belong to it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileRole {
+    /// It reads the file.
+    Input,
+    /// It writes the file, and others beside it.
+    Output,
+    /// It reads all files that match the pattern.
+    Pattern,
+    /// It keeps late writes in the folder.
+    Queues,
+    /// It keeps ACME accounts and certificates in the folder.
+    Certificates,
+}
+
 /// Files and directory listings that one configuration consists of.
 #[derive(Debug, Default)]
 pub(crate) struct RecordedInputs {
@@ -18,6 +33,23 @@ pub(crate) struct RecordedInputs {
     pub(crate) matches: FirstAnswers<Option<Vec<PathBuf>>>,
     pub(crate) canonical: FirstAnswers<PathBuf>,
     pub(crate) access: AccessInputs,
+    /// The paths that values name, apart from pages.
+    pub(crate) own: FirstAnswers<FileRole>,
+}
+
+impl RecordedInputs {
+    /// Notes a path that is named by the value at `key`, which is written with dots. A new key is private unless it is listed here.
+    pub(crate) fn note_named(&self, path: &Path, key: &str) {
+        let mut names = key.rsplit('.');
+        let role = match (names.next(), names.next()) {
+            (Some("body_file" | "files" | "root"), _) | (Some("body"), Some("direct_response")) => return,
+            (Some("state_file" | "file"), _) => FileRole::Output,
+            (Some("late"), _) => FileRole::Queues,
+            (Some("storage"), _) => FileRole::Certificates,
+            _ => FileRole::Input,
+        };
+        self.own.get(path, |_| role);
+    }
 }
 
 /// The first answer about each path.

@@ -117,6 +117,7 @@ pub(crate) fn file_path(written: &str, span: Span, cx: &Cx<'_>) -> std::path::Pa
 fn value_of(inner: &str, span: Span, cx: &Cx<'_>) -> Result<String, (String, Advice)> {
     if let Some(written) = inner.strip_prefix("file:") {
         let path = file_path(written, span, cx);
+        cx.reader.inputs.note_named(&path, &cx.path());
         return match cx.reader.bytes(&path, MAX_FILE + 1) {
             Ok(bytes) if bytes.len() > MAX_FILE => Err((
                 format!("the file `{written}` is larger than {} MiB", MAX_FILE >> 20),

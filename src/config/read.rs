@@ -10,9 +10,11 @@ use std::sync::Arc;
 use bellwether_core::text;
 
 use super::diagnostic::{Diagnostic, Diagnostics, FileId, Severity, SourceFiles, Span};
+pub use super::inputs::FileRole;
 use super::inputs::RecordedInputs;
 use super::partial::{self, FileSummary, Layout, Section};
 use super::process::Admin;
+use super::secrets::other_files;
 use super::shown_defaults::MarkedLines;
 use super::table::{Cx, Lower};
 use super::yaml::{self, Allowance, Key, Node, NodeKind};
@@ -83,6 +85,22 @@ impl ConfigRecording {
         let mut paths = self.reader.inputs.matches.paths();
         paths.retain(|path| glob::is_pattern(path));
         paths
+    }
+
+    /// The files that the proxy reads or writes for this configuration, apart from the pages that it sends to clients.
+    #[must_use]
+    pub fn own_files(&self) -> Vec<(PathBuf, FileRole)> {
+        let inputs = &self.reader.inputs;
+        let included = inputs
+            .matches
+            .paths()
+            .into_iter()
+            .map(|path| (path, FileRole::Pattern));
+        let read = self.path.iter().cloned().chain(self.access_files());
+        (inputs.own.all().into_iter())
+            .chain(included)
+            .chain(read.map(|path| (path, FileRole::Input)))
+            .collect()
     }
 
     /// True if one of the files has another content by now, or a pattern other files. **Blocks**.
@@ -164,7 +182,7 @@ impl ConfigRecording {
             }
         }
         debug_assert!(out.has_errors(), "what cannot be lowered has been reported");
-        Err(foreign_files::blame(invisible::blame(out)))
+        Err(with_true_causes(out))
     }
 }
 
@@ -271,7 +289,7 @@ impl ConfigReader {
             layout: None,
         };
         let Some((root, files)) = recording.parse(&[], &mut out) else {
-            return Err(foreign_files::blame(invisible::blame(out)));
+            return Err(with_true_causes(out));
         };
         if let Some(marked) = MarkedLines::of(&out.sources) {
             let mut found = Vec::new();
@@ -375,6 +393,11 @@ impl ConfigReader {
     fn canonical(&self, path: &Path) -> PathBuf {
         self.inputs.canonical.get(path, canonical)
     }
+}
+
+/// Replaces errors that would mislead, or would quote a file that is no configuration.
+fn with_true_causes(found: Diagnostics) -> Diagnostics {
+    other_files::blame(foreign_files::blame(invisible::blame(found)))
 }
 
 fn fingerprint(content: &[u8]) -> (usize, u64) {

@@ -1926,8 +1926,23 @@ impl Lower for FilePath {
         text_type("file", "", "tls/cert.pem")
     }
     fn lower(node: &Node, cx: &mut Cx<'_>) -> Option<Self> {
-        let written = text(node, &Self::ty(), cx)?;
+        let Some(written) = text(node, &Self::ty(), cx) else {
+            // A block or list in this place is probably the content, such as users with their passwords.
+            if cx.field() == "users" && !matches!(node.kind, NodeKind::Scalar(_)) {
+                let content = cx.out.sources.slice(node.span).to_owned();
+                cx.out.secrets.record_credential(node.span, &content);
+            }
+            return None;
+        };
         let (path, shown) = resolve(&written, node.span, cx)?;
+        if is_content(&written, cx.field()) && cx.reader.exists(&path) != Ok(true) {
+            cx.out.secrets.record_credential(node.span, &written);
+            let message = format!("`{}` takes the name of a file, not its content", cx.field());
+            let label = "save this in a file, and write the path of that file here";
+            cx.out
+                .push(Diagnostic::error("E0601", message).at(node.span, label));
+            return None;
+        }
         let noun = match cx.field() {
             "cert" => "certificate file",
             "key" => "key file",
@@ -1988,6 +2003,15 @@ impl Lower for FilePath {
     }
 }
 
+/// True if the value of a key for a file looks like what the file should contain: a key, a token or the line of a user.
+fn is_content(written: &str, key: &str) -> bool {
+    written.contains("-----BEGIN")
+        || written.trim_end().contains('\n')
+        || written.len() > 255
+        || written.starts_with('{')
+        || key == "users" && written.contains(':')
+}
+
 /// A file or directory that may be created later.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct OutputPath {
@@ -2027,5 +2051,6 @@ fn resolve(written: &str, span: Span, cx: &mut Cx<'_>) -> Option<(PathBuf, PathB
     } else {
         shown.clone()
     };
+    cx.reader.inputs.note_named(&opened, &cx.path());
     Some((opened, shown))
 }

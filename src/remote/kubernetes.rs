@@ -141,4 +141,4 @@ async fn text(file: &Path) -> Result<String, String> {
 }
 
 /// Directory with the credentials of the pod.
-const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+pub const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

@@ -7,7 +7,7 @@ use crate::compile::CompileContext;
 use crate::route::policy;
 use crate::{Action, Route};
 use bellwether_config::content::Files;
-use bellwether_config::{Diagnostic, Sp, route as written};
+use bellwether_config::{Sp, route as written};
 use bellwether_message::edits::HeaderEdits;
 
 /// Settings of `files`.
@@ -166,23 +166,11 @@ fn charset(written: &Sp<Option<String>>, cx: &mut CompileContext<'_>) -> Charset
 
 fn check_root(Files { root, .. }: &Files, cx: &mut CompileContext<'_>) {
     if root.written.trim().is_empty() {
-        return cx.error(
+        cx.error(
             "E0670",
             "`root` is empty",
             root.span,
             "name the folder that has the files",
-        );
-    }
-    let own = cx
-        .out
-        .sources
-        .of(root.span)
-        .and_then(|source| std::path::absolute(source.path.as_ref()?).ok());
-    if own.is_some_and(|own| own.starts_with(&root.path)) {
-        cx.out.push(
-            Diagnostic::warning("W0670", "clients could download this configuration")
-                .at(root.span, "the configuration file is inside this folder")
-                .help("keep the public files in a folder of their own"),
         );
     }
 }

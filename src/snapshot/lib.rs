@@ -16,6 +16,7 @@ pub mod capture;
 pub mod cell;
 pub mod compile;
 pub mod control;
+mod damaged_lists;
 pub mod destination;
 pub mod edge;
 mod failure;
@@ -26,6 +27,7 @@ mod listener;
 pub mod memory;
 pub mod mesh;
 mod overload;
+pub mod own_files;
 pub mod passed;
 pub mod postgres;
 pub mod rate;
@@ -103,6 +105,8 @@ pub struct Snapshot {
     pub called: Option<capture::Called>,
     /// The files of addresses, users and token keys, which the next snapshot takes over.
     pub access_files: Arc<access_files::AccessFiles>,
+    /// The files that the proxy reads or writes, which no route may serve.
+    pub own_files: Arc<own_files::OwnFiles>,
     /// Settings of the overload guard; none if it is off.
     pub overload: Option<OverloadSettings>,
     /// Store that the proxies of the fleet share; none if they share nothing.

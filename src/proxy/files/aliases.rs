@@ -22,6 +22,7 @@ use bellwether_headers::Headers;
 use bellwether_route::RequestView;
 use bellwether_snapshot::file_aliases::FileAlias;
 use bellwether_snapshot::files::FileRules;
+use bellwether_snapshot::own_files::OwnFiles;
 
 /// True if a restriction of the request's listener can apply to one URL of a file and not to another.
 pub(super) fn can_matter(request: &Request<'_>) -> bool {
@@ -44,7 +45,8 @@ pub(super) async fn of(
         let alias = Arc::new(alias);
         let compare = {
             let (alias, rules, file) = (Arc::clone(&alias), Arc::clone(rules), file.clone());
-            move |access| leads_to(&alias, &rules, &file, access)
+            let own_files = Arc::clone(&request.view.snapshot.own_files);
+            move |access| leads_to(&alias, &rules, &own_files, &file, access)
         };
         let compared = super::on_disk(request, cx, &alias.files.root, compare).await?;
         if compared.unwrap_or(true) {
@@ -124,14 +126,20 @@ fn candidates(request: &Request<'_>, cx: &RequestCx, headers: &Headers, file: &O
 }
 
 /// True unless `alias` leads elsewhere than to `file`, which was found in the folder `rules`.
-fn leads_to(alias: &FileAlias, rules: &FileRules, file: &Origin, access: Access) -> io::Result<bool> {
+fn leads_to(
+    alias: &FileAlias,
+    rules: &FileRules,
+    own_files: &OwnFiles,
+    file: &Origin,
+    access: Access,
+) -> io::Result<bool> {
     let is_absence = |error: &io::Error| {
         matches!(
             error.kind(),
             ErrorKind::NotFound | ErrorKind::NotADirectory | LEADS_OUT
         )
     };
-    let found = match lookup::identify(&alias.files, access, &alias.target, alias.ending) {
+    let found = match lookup::identify(&alias.files, own_files, access, &alias.target, alias.ending) {
         Err(error) if access == Access::Blocking && is_absence(&error) => None,
         found => found?,
     };
@@ -139,6 +147,6 @@ fn leads_to(alias: &FileAlias, rules: &FileRules, file: &Origin, access: Access)
         return Ok(true);
     }
     // During a deployment, the URL may have found the successor of the very same file.
-    let current = Folder::open(rules, access)?.file(&file.name)?;
+    let current = Folder::open(rules, own_files, access)?.file(&file.name)?;
     Ok(current.is_none_or(|current| current.id != file.id))
 }

@@ -10,6 +10,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bellwether_core::Moment;
 use bellwether_net::splice::{SPLICE_FROM, Spliced};
+use bellwether_snapshot::own_files::FileId;
 use bytes::Bytes;
 use rustix::io::{ReadWriteFlags, preadv2};
 use xxhash_rust::xxh3::Xxh3Default;
@@ -41,9 +42,6 @@ pub(super) enum Access {
     Blocking,
 }
 
-/// Device and inode number, which are the same under every name of a file.
-pub(super) type FileId = (u64, u64);
-
 #[derive(Debug)]
 pub(super) struct OpenFile {
     pub(super) id: FileId,
@@ -54,6 +52,8 @@ pub(super) struct OpenFile {
     pub(super) length: u64,
     /// Since 1970.
     modified: Duration,
+    /// Time since 1970 at which its content or one of its names last changed.
+    pub(super) changed: Duration,
     /// Changes with the content, whatever date the file is given. Differs between machines.
     identity: u64,
 }
@@ -71,6 +71,7 @@ impl OpenFile {
             medium,
             length: facts.len(),
             modified,
+            changed: Duration::new(facts.ctime().max(0) as u64, facts.ctime_nsec() as u32),
             identity: memo::key([
                 facts.dev(),
                 facts.ino(),

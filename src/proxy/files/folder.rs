@@ -1,13 +1,14 @@
 //! Opens the files of a folder.
 //!
 //! Invariant: what is opened lies below the root or a folder of `allow_links_to`, even if links change meanwhile. Either the kernel
-//! sees to that (`RESOLVE_BENEATH`), or it follows no link.
+//! sees to that (`RESOLVE_BENEATH`), or it follows no link. A file of the proxy itself counts as missing.
 
 use std::io::{self, ErrorKind};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Component, Path, PathBuf};
 
 use bellwether_snapshot::files::FileRules;
+use bellwether_snapshot::own_files::{OwnFiles, Verdict};
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, open, openat, openat2};
 use rustix::io::Errno;
 
@@ -24,6 +25,7 @@ const FILE: OFlags = OFlags::NONBLOCK.union(OFlags::NOCTTY).union(OFlags::CLOEXE
 /// An open root.
 pub(super) struct Folder<'a> {
     rules: &'a FileRules,
+    own_files: &'a OwnFiles,
     handle: OwnedFd,
     medium: Medium,
     access: Access,
@@ -31,7 +33,7 @@ pub(super) struct Folder<'a> {
 }
 
 impl<'a> Folder<'a> {
-    pub(super) fn open(rules: &'a FileRules, access: Access) -> io::Result<Self> {
+    pub(super) fn open(rules: &'a FileRules, own_files: &'a OwnFiles, access: Access) -> io::Result<Self> {
         let handle = match access {
             Access::Blocking => open(&rules.root, FOLDER, Mode::empty())?,
             Access::Cached if Medium::is_any_local() => {
@@ -45,6 +47,7 @@ impl<'a> Folder<'a> {
         };
         Ok(Self {
             rules,
+            own_files,
             handle,
             medium,
             access,
@@ -58,12 +61,29 @@ impl<'a> Folder<'a> {
         self.traces_links = true;
     }
 
-    /// Opens a regular file; none if the name is anything else.
+    /// Opens a regular file; none if the name is anything else, or leads to a file of the proxy.
     pub(super) fn file(&self, name: &str) -> io::Result<Option<OpenFile>> {
-        match self.access {
+        let survey = self.own_files.latest();
+        let opened = match self.access {
             Access::Cached => self.cached_file(name),
             Access::Blocking => self.any_file(Path::new(name)),
-        }
+        };
+        let Some(file) = opened? else {
+            return Ok(None);
+        };
+        let is_own = match self
+            .own_files
+            .judge(&survey, Path::new(name), file.id, file.changed)
+        {
+            Verdict::Public => false,
+            Verdict::Own => true,
+            Verdict::Unknown if self.access == Access::Cached => return Err(ErrorKind::WouldBlock.into()),
+            Verdict::Unknown => {
+                let path = (file.link_target.clone()).unwrap_or_else(|| self.rules.root.join(name));
+                self.own_files.has(&path, file.id)
+            }
+        };
+        Ok((!is_own).then_some(file))
     }
 
     fn cached_file(&self, name: &str) -> io::Result<Option<OpenFile>> {

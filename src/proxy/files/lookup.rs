@@ -10,11 +10,12 @@ use bellwether_message::conditions::{NewerCopy, Selection, fails_precondition, s
 use bellwether_message::list;
 use bellwether_snapshot::file_aliases::COPIES;
 use bellwether_snapshot::files::{Charset, FileRules};
+use bellwether_snapshot::own_files::{FileId, OwnFiles};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Response, StatusCode, header};
 use percent_encoding::percent_decode_str;
 
-use super::file::{Access, FileId, OpenFile};
+use super::file::{Access, OpenFile};
 use super::folder::Folder;
 
 /// Types whose encoding is named in the file or by the page that loads it. A header would overrule that.
@@ -62,6 +63,7 @@ pub(super) struct Found {
 /// The search for the file of one request.
 pub(super) struct Lookup<'a> {
     pub(super) rules: &'a FileRules,
+    pub(super) own_files: &'a OwnFiles,
     pub(super) method: &'a Method,
     pub(super) headers: &'a Headers,
     pub(super) access: Access,
@@ -75,7 +77,7 @@ pub(super) struct Lookup<'a> {
 
 impl Lookup<'_> {
     pub(super) fn find(&self, path: &str) -> io::Result<Option<Found>> {
-        let mut folder = Folder::open(self.rules, self.access)?;
+        let mut folder = Folder::open(self.rules, self.own_files, self.access)?;
         if self.needs_origin {
             folder.trace_links();
         }
@@ -203,11 +205,12 @@ impl Lookup<'_> {
 /// The file that a path leads to, or the copy of that file with this `ending`. The fallback does not count.
 pub(super) fn identify(
     rules: &FileRules,
+    own_files: &OwnFiles,
     access: Access,
     path: &str,
     ending: &str,
 ) -> io::Result<Option<FileId>> {
-    let folder = Folder::open(rules, access)?;
+    let folder = Folder::open(rules, own_files, access)?;
     let name = name_of(path, rules);
     for (name, _) in name.iter().flat_map(|name| candidates(name, path, rules)) {
         match folder.file(&name)? {

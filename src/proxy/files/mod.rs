@@ -100,7 +100,8 @@ pub(crate) async fn has_file(request: &Request<'_>, cx: &mut RequestCx) -> Resul
     }
     let path = target(request, cx)?.into_owned();
     let folder = Arc::clone(rules);
-    let identify = move |access| lookup::identify(&folder, access, &path, "");
+    let own_files = Arc::clone(&request.view.snapshot.own_files);
+    let identify = move |access| lookup::identify(&folder, &own_files, access, &path, "");
     Ok(matches!(
         on_disk(request, cx, &rules.root, identify).await?,
         Ok(Some(_))
@@ -141,8 +142,10 @@ async fn look_up(
     let path = target(request, cx)?;
     let needs_origin = aliases::can_matter(request);
     let can_splice = cx.peer.tls.is_none() && cx.version < http::Version::HTTP_2;
+    let own_files = &request.view.snapshot.own_files;
     let cached = Lookup {
         rules,
+        own_files,
         method: &cx.method,
         headers,
         access: Access::Cached,
@@ -155,12 +158,14 @@ async fn look_up(
     }
     let disk = Disk::of(&rules.root);
     let rules = Arc::clone(rules);
+    let own_files = Arc::clone(own_files);
     let method = cx.method.clone();
     let headers = headers.clone();
     let path = path.into_owned();
     let call = disk.call(move || {
         let blocking = Lookup {
             rules: &rules,
+            own_files: &own_files,
             method: &method,
             headers: &headers,
             access: Access::Blocking,

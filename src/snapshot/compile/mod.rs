@@ -62,6 +62,7 @@ pub use samples::sample_requests;
 pub use workload::Workload;
 
 use crate::access_files::{AccessKind, NamedFiles};
+use crate::own_files::OwnFiles;
 use crate::{
     Certificates, ClusterId, OverloadSettings, Snapshot, StateStore, allow, guard, listener, mesh,
     replication, route, traces, transaction,
@@ -308,6 +309,8 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
     let empty_paths = empty_paths::all(&cx);
     let access_files = cx.access_files.planned();
     let all_clusters: Box<[_]> = clusters.iter().map(|made| Arc::clone(&made.cluster)).collect();
+    let compiled_routes = routes.iter().flatten().map(|made| &*made.route);
+    let own_files = OwnFiles::new(document, compiled_routes, telemetry.access_output.as_ref());
     let compiled = Compiled {
         snapshot: Snapshot {
             generation,
@@ -326,6 +329,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             services: Arc::default(),
             called: None,
             access_files: cx.access_files.all(),
+            own_files: Arc::new(own_files),
             overload: overload(document),
             fleet: cx.fleet,
             raft: cx.raft,

@@ -463,3 +463,90 @@ async fn a_thread_that_cannot_be_started_fails_only_its_request() {
         expect(&proxy, &[("/", "app")]).await;
     }
 }
+
+/// Starts a proxy that serves the folder of its own configuration, and has a file of each kind there.
+async fn site_with_own_files() -> Proxy {
+    let config = "listeners: { web: '127.0.0.1:0' }
+include: conf.d/*.yaml
+routes:
+  - { match: { path: /drafts }, allow: { users: users }, direct_response: { body_file: gate.html } }
+  - { match: { client_ip: '${file:banned}' }, direct_response: { status: 403, body: '${file:banned.html}' } }
+  - files: { root: ., precompressed: true, extensions: html }
+runtime: { state_file: state, session_keys: '${file:session.key}' }
+telemetry: { access_log: { output: access.log } }
+";
+    let start = Start::new(config)
+        .file("users", "# nobody\n")
+        .file("banned", "192.0.2.1\n")
+        .file("session.key", &"5d".repeat(32));
+    fs::create_dir(start.folder().join("conf.d")).unwrap();
+    fs::write(start.folder().join("conf.d/a.yaml"), "version: 1\n").unwrap();
+    let names = "gate.html banned.html users.html state.html page session.key.gz state.new access.log.1";
+    (names.split(' ').fold(start, |start, name| start.file(name, name)))
+        .start()
+        .await
+}
+
+#[tokio::test]
+async fn the_files_of_the_proxy_are_not_served_but_its_pages_are() {
+    let proxy = site_with_own_files().await;
+    let config = format!("/{}", proxy.config().file_name().unwrap().display());
+    let own = "/conf.d/a.yaml /session.key /session.key.gz /state.new /access.log /access.log.1";
+    let cases: Vec<_> = own
+        .split(' ')
+        .chain([&*config])
+        .map(|path| (path, "404"))
+        .collect();
+    expect(&proxy, &cases).await;
+    expect(
+        &proxy,
+        &[
+            ("/drafts", "401"),
+            ("/gate.html", "gate.html"),
+            ("/banned", "banned.html"),
+            ("/users", "users.html"),
+            ("/state.html", "state.html"),
+            ("/page", "page"),
+        ],
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn a_file_of_the_proxy_has_no_other_name_even_just_after_it_was_replaced() {
+    let proxy = site_with_own_files().await;
+    let path = |name: &str| proxy.folder().join(name);
+    symlink("session.key", path("link")).unwrap();
+    symlink("session.key", path("page.gz")).unwrap();
+    symlink("page", path("public")).unwrap();
+    for round in 0..3 {
+        expect(&proxy, &[("/public", "page")]).await;
+        fs::write(path("next"), "secret").unwrap();
+        fs::rename(path("next"), path("session.key")).unwrap();
+        expect(&proxy, &[("/link", "404"), ("/session.key", "404")]).await;
+        let hard = format!("hard-{round}");
+        fs::hard_link(path("session.key"), path(&hard)).unwrap();
+        expect(&proxy, &[(&format!("/{hard}"), "404")]).await;
+        assert_eq!(
+            get(&proxy, "/page", "accept-encoding: gzip\r\n").await.body,
+            b"page"
+        );
+    }
+}
+
+#[tokio::test]
+async fn the_password_file_of_the_next_release_is_hidden_at_once() {
+    let start = unstarted_site(
+        "- { match: { path: /a }, allow: { users: current/users }, files: current }\n- files: current",
+    );
+    for folder in ["one", "two"] {
+        fs::create_dir(start.folder().join(folder)).unwrap();
+        fs::write(start.folder().join(folder).join("users"), "# nobody\n").unwrap();
+        fs::write(start.folder().join(folder).join("page"), folder).unwrap();
+    }
+    symlink("one", start.folder().join("current")).unwrap();
+    let proxy = start.start().await;
+    expect(&proxy, &[("/page", "one"), ("/users", "404")]).await;
+    release(&proxy, "two");
+    expect(&proxy, &[("/users", "404"), ("/page", "two")]).await;
+}

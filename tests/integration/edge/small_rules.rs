@@ -96,10 +96,7 @@ async fn mistakes_are_named() {
         ("redirect: { url: /a, host: b }", "the whole target"),
         ("files: ''", "is empty"),
         ("files: { root: ., fallback: ../a }", "names no file"),
-        (
-            "files: { root: ., index: a.html b.html }",
-            "could download this configuration",
-        ),
+        ("files: { root: ., index: a.html b.html }", "names no file"),
     ] {
         let stderr = Start::new(&format!("{WEB}- {route}\n")).fail().await.stderr;
         assert!(stderr.contains(expected), "{stderr}");
