@@ -59,6 +59,15 @@ impl AddressFile {
             AddressUse::Blocks => sets.blocked.contains(client),
         }
     }
+
+    /// True if the file may be meant to list this address, but does not admit it because it is damaged or half written.
+    #[must_use]
+    pub fn has_lost(&self, client: IpAddr) -> bool {
+        let sets = self.live.sets.load();
+        !Arc::ptr_eq(&sets.admitted, &sets.blocked)
+            && sets.blocked.contains(client)
+            && !sets.admitted.contains(client)
+    }
 }
 
 /// Two files may have equal addresses today and differ tomorrow.

@@ -4,12 +4,13 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use prefix_trie::joint::JointPrefixMap;
 
 use super::MatchSettings;
-use super::addresses::Addresses;
+use super::addresses::{AddressFile, AddressUse, Addresses};
 use super::rows::{RouteSet, Union};
 
 #[derive(Debug)]
@@ -19,6 +20,8 @@ pub(super) struct Clients {
     any: RouteSet,
     /// The files of addresses, by the index of their route.
     files: BTreeMap<usize, Vec<Addresses>>,
+    /// Those of the files that lose addresses when they are damaged, each once.
+    losing: Vec<AddressFile>,
 }
 
 impl Clients {
@@ -38,7 +41,14 @@ impl Clients {
             return None;
         }
         let may_match_any = |index: &usize| routes[*index].client_ip.is_empty() || files.contains_key(index);
+        let losing = files.values().flatten().filter_map(|entry| match entry {
+            Addresses::File(file) if file.used == AddressUse::Admits => {
+                Some((Arc::as_ptr(&file.live), file.clone()))
+            }
+            Addresses::File(_) | Addresses::Fixed(_) => None,
+        });
         Some(Self {
+            losing: losing.collect::<BTreeMap<_, _>>().into_values().collect(),
             by_network: by_network
                 .into_iter()
                 .map(|(network, routes)| (network, RouteSet::of(routes)))
@@ -60,6 +70,10 @@ impl Clients {
         self.files.get(&index).is_none_or(|files| {
             files.iter().any(|file| file.contains(client)) || self.listing(client).contains(index)
         })
+    }
+
+    pub(super) fn has_lost(&self, client: IpAddr) -> bool {
+        self.losing.iter().any(|file| file.has_lost(client))
     }
 
     /// The routes with a network that has this client. IPv4 clients of a dual-stack socket count as IPv4.

@@ -197,6 +197,12 @@ impl RouteTable {
             .is_none_or(|clients| clients.lookup(client).contains(index) && clients.confirms(index, client))
     }
 
+    /// True if a route may fail to match this client only because its file of addresses is damaged.
+    #[inline]
+    pub fn has_lost(&self, client: IpAddr) -> bool {
+        (self.clients.as_ref()).is_some_and(|clients| clients.has_lost(client))
+    }
+
     /// True if a route has a condition on the scheme.
     pub const fn reads_scheme(&self) -> bool {
         self.reads_scheme

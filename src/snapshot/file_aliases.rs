@@ -229,6 +229,20 @@ impl Listener {
         name: &str,
         link_target: Option<&Path>,
     ) -> Vec<FileAlias> {
+        let search = |listener: &Self| listener.aliases_by_table(snapshot, own, view, name, link_target);
+        let (mut now, before) = self.now_and_before(view.client_ip, search);
+        now.extend(before.into_iter().flatten());
+        now
+    }
+
+    fn aliases_by_table(
+        &self,
+        snapshot: &Snapshot,
+        own: &Route,
+        view: &RequestView<'_>,
+        name: &str,
+        link_target: Option<&Path>,
+    ) -> Vec<FileAlias> {
         let (Some(folders), Some(files)) = (self.served_folders.as_deref(), own.files()) else {
             return Vec::new();
         };

@@ -38,9 +38,15 @@ pub enum PassedDemand {
 impl Listener {
     /// First route that refuses to pass on the bytes of a connection.
     pub fn refuses_bytes(&self, connection: &ConnectionFacts, client: IpAddr) -> Option<&PassedRule> {
-        if let Some(rule) = self.restricting_rule(connection) {
-            return Some(rule);
-        }
+        self.restricting_rule(connection).or_else(|| {
+            let (now, before) =
+                self.now_and_before(client, |listener| listener.refusing_route(connection, client));
+            self.passed.get(now.or(before.flatten())?)
+        })
+    }
+
+    /// Index in the table of the first route that refuses the connection.
+    fn refusing_route(&self, connection: &ConnectionFacts, client: IpAddr) -> Option<usize> {
         let mut is_selective = false;
         let mut taken_by_peer = Vec::new();
         // Routes without conditions on requests, which every request would take.
@@ -76,7 +82,7 @@ impl Listener {
                 PassedDemand::RefuseOthers => is_selective,
             };
             if is_refused {
-                return Some(rule);
+                return Some(index);
             }
             if rule.requests.is_none() {
                 taking_all.push(index);

@@ -6,6 +6,7 @@
 
 use http::{Method, header};
 
+use super::damaged_lists::Resolution;
 use super::unchanged::Unchanged as _;
 use super::{Action, Listener, OtherSpelling, Route, Snapshot, Target};
 use bellwether_message::path::{self, PathDifference, PathError};
@@ -34,7 +35,12 @@ impl Listener {
         if self.has_caller_rules() && self.restricting_rule(view.connection).is_some() {
             return None;
         }
+        // Asked twice, because a file can be damaged or repaired during the search.
+        let was_lost = self.table.has_lost(view.client_ip);
         let index = self.table.find(view);
+        if was_lost || self.table.has_lost(view.client_ip) {
+            return None;
+        }
         let conditions = index.and_then(|index| self.table.settings(index));
         let has_readings = has_lower_case(view.method)
             || conditions.is_some_and(MatchSettings::has_readings)
@@ -76,6 +82,20 @@ impl Listener {
         view: &RequestView<'_>,
         sent: &str,
     ) -> Result<(ResolvedPath, Option<OtherSpelling>), PathError> {
+        match self.now_and_before(view.client_ip, |listener| {
+            listener.resolve_readings(snapshot, view, sent)
+        }) {
+            (now, None) => now,
+            (now, Some(before)) => Ok(self.with_former_restrictions(snapshot, view, now?, before?)),
+        }
+    }
+
+    fn resolve_readings(
+        &self,
+        snapshot: &Snapshot,
+        view: &RequestView<'_>,
+        sent: &str,
+    ) -> Result<Resolution, PathError> {
         self.check_backslashes(snapshot, view, sent)?;
         let read = |path: &str, method: &Method| {
             let view = RequestView {

@@ -1,4 +1,4 @@
-//! A route that restricts access or rate also covers the other spellings of its requests: another letter case, a trailing slash,
+//! A route that restricts access or sets a limit also covers the other spellings of its requests: another letter case, a trailing slash,
 //! a format suffix, and HEAD for GET.
 //!
 //! A request is first routed as it is spelled, which gives its *own* route. It is then respelled the way each restricting
@@ -27,9 +27,28 @@ pub struct RestrictedSpellings {
 }
 
 impl RestrictedSpellings {
-    /// Indexes those of the routes that restrict; none if none of them has other spellings.
-    pub(crate) fn new<'a>(routes: impl IntoIterator<Item = (&'a Route, &'a MatchSettings)>) -> Option<Self> {
-        let restricting = routes.into_iter().filter(|(route, _)| restricts(route));
+    /// Indexes those of the routes that restrict, or have a tighter cap than another; none if none of them has other spellings.
+    /// `captures` is true if requests can pass without any route.
+    pub(crate) fn new<'a>(
+        routes: impl IntoIterator<Item = (&'a Route, &'a MatchSettings)>,
+        captures: bool,
+    ) -> Option<Self> {
+        let routes = Vec::from_iter(routes);
+        let loosest = |cap: fn(&Route) -> u64| {
+            let all = routes.iter().map(|(route, _)| cap(route));
+            all.max().filter(|_| !captures).unwrap_or(u64::MAX)
+        };
+        let body = |route: &Route| {
+            route
+                .edge
+                .as_ref()
+                .and_then(|edge| edge.max_body?)
+                .unwrap_or(u64::MAX)
+        };
+        let (most_in_flight, largest_body) = (loosest(max_in_flight), loosest(body));
+        let restricting = routes.iter().copied().filter(|(route, _)| {
+            restricts(route) || max_in_flight(route) < most_in_flight || body(route) < largest_body
+        });
         let conditions: Vec<_> = restricting.map(|(_, conditions)| conditions).collect();
         let has_get_without_head = (conditions.iter())
             .any(|route| route.methods.contains(&Method::GET) && !route.methods.contains(&Method::HEAD));
@@ -66,6 +85,30 @@ pub struct OtherSpelling {
 }
 
 impl OtherSpelling {
+    /// Replaces the further routes of a request with some that apply whether or not it finds a file.
+    pub(super) fn with_further(
+        known: Option<Self>,
+        routes: Vec<u32>,
+        view: &RequestView<'_>,
+    ) -> Option<Self> {
+        let Some(first) = routes.first() else {
+            return known;
+        };
+        let known = known.unwrap_or_else(|| Self {
+            covering_route: *first,
+            method: view.method.clone(),
+            path: view.path.to_owned(),
+            replaces_path: false,
+            further_routes: Vec::new(),
+            file_route: None,
+        });
+        Some(Self {
+            further_routes: routes,
+            file_route: None,
+            ..known
+        })
+    }
+
     /// Index in [`Snapshot::routes`] of the first route that covers the request.
     pub const fn covering_route(&self) -> u32 {
         self.covering_route
@@ -179,7 +222,10 @@ impl Listener {
             further.dedup();
             further.retain(|index| {
                 Some(*index) != taken
-                    && route_at(*index).is_some_and(|route| adds_to(route, self.route_at(snapshot, taken)))
+                    && route_at(*index).is_some_and(|route| {
+                        let taken = self.route_at(snapshot, taken);
+                        adds_to(route, taken) || self.caps_more(route, taken)
+                    })
             });
         }
         // The URLs of a file cannot be checked against a regex whose spelling is unknown, so such a cover stays even for a file.
@@ -199,6 +245,12 @@ impl Listener {
                 .map(|own| self.routes[own]),
         };
         Some((taken, spelling))
+    }
+
+    /// True if `route` admits fewer requests at once than `other`, or smaller bodies.
+    pub(super) fn caps_more(&self, route: &Route, other: Option<&Route>) -> bool {
+        let of_other = other.map_or(self.max_body.unwrap_or(u64::MAX), |other| self.max_body_of(other));
+        max_in_flight(route) < other.map_or(u64::MAX, max_in_flight) || self.max_body_of(route) < of_other
     }
 
     /// True if a request can take `route` in place of its `own` without changing its destination, or losing anything that only
@@ -351,7 +403,8 @@ impl<'a> Search<'a> {
             // As in the rule's own spelling, a caller whom it admits at once keeps the settings of its route.
             let admits_at_once =
                 is_mesh_rule(route) && admits_address(route, self.view) && !limits_rate(route);
-            refuses(route) || (!admits_at_once && adds_to(route, self.route(self.own)))
+            let own = self.route(self.own);
+            refuses(route) || (!admits_at_once && adds_to(route, own)) || self.listener.caps_more(route, own)
         })
     }
 
@@ -384,6 +437,10 @@ fn in_upper_case(method: &Method) -> Option<Method> {
 
 pub(super) fn restricts(route: &Route) -> bool {
     has_allow(route) || refuses(route) || limits_rate(route)
+}
+
+fn max_in_flight(route: &Route) -> u64 {
+    route.max_in_flight.map_or(u64::MAX, u64::from)
 }
 
 fn limits_rate(route: &Route) -> bool {

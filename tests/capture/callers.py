@@ -260,8 +260,7 @@ def only_an_exception_opens_a_rule_below_it(client: Pod, server: Pod) -> None:
     eventually(lambda: server.metric("requests_total", 'route="slow"') > before)
     for exception in ("match: { method: GET }", "match: { path: /api/refund }, timeout: 5m", f"match: {{ peer: {ID}web }}, timeout: 5m"):
         assert status(slow, exception, f"match: {{ path_prefix: /api }}, {BILLING}") == 200, exception
-    assert status("match: { host: reports, path_prefix: /api }, timeout: 5m", BILLING) == 200
-    server.has_logged("W0635")
+    assert status("match: { host: reports, path_prefix: /api }, timeout: 5m", BILLING) == 403
     for above, is_open in [("timeout: 5m", False), (f"match: {{ port: {DB} }}", True)]:
         mesh.switch(server, "strict", more=routes(above, BILLING))
         assert is_greeted(client, server.v4) == is_open

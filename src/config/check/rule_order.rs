@@ -7,7 +7,7 @@ use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
 use super::shadow::{EVERYTHING, methods, ports, targets};
 use crate::Config;
-use crate::diagnostic::{Diagnostic, Diagnostics, Span};
+use crate::diagnostic::{Diagnostics, Span};
 use crate::effective::built_in_route;
 use crate::listener::Direction;
 use crate::policy::Policy;
@@ -53,7 +53,11 @@ impl<'a> RuleOrder<'a> {
     /// True if `rule` also holds for the requests that `route` takes above it.
     #[must_use]
     pub fn holds_below(&self, route: &Route, rule: &Route) -> bool {
-        self.is_rule(rule) && !names_part(&route.matches, &rule.matches) && self.has_only_settings(route)
+        // Such a route is usually meant for calls to that host, but any caller of this pod can send the host too.
+        let may_be_outbound = route.matches.host.is_some() && route.listeners.is_none();
+        self.is_rule(rule)
+            && (may_be_outbound || !names_part(&route.matches, &rule.matches))
+            && self.has_only_settings(route)
     }
 
     /// True for a route that has settings, and neither an action nor a word about callers. One without settings can only be meant
@@ -92,41 +96,4 @@ fn names_part(route: &RouteMatch, rule: &RouteMatch) -> bool {
         .iter()
         .find(|covers| !(covers(route, rule) && covers(rule, route)))
         .is_some_and(|covers| !covers(route, rule))
-}
-
-/// W0635: an exception that looks like a route for outbound calls.
-pub(super) fn check(config: &Config, out: &mut Diagnostics) {
-    if config.mesh.value.is_none() || out.has_errors() {
-        return;
-    }
-    let order = RuleOrder::new(config, out);
-    for (index, route) in config.routes.iter().enumerate() {
-        let (Some(host), None) = (&route.matches.host, &route.listeners) else {
-            continue;
-        };
-        if !order.has_only_settings(route) {
-            continue;
-        }
-        let mut below = config.routes.iter().enumerate().skip(index + 1);
-        let opened = below.find(|(_, rule)| {
-            order.is_rule(rule)
-                && targets(&rule.matches, &route.matches)
-                && names_part(&route.matches, &rule.matches)
-        });
-        if let Some((rule, _)) = opened {
-            let message = format!(
-                "route `{}` opens a part of rule `{}`",
-                config.route_name(index),
-                config.route_name(rule)
-            );
-            out.push(
-                Diagnostic::warning("W0635", message)
-                    .at(host.key, "any caller can send this host")
-                    .help(
-                        "give the route `listeners`: the outbound listener, or the inbound listener if the \
-                    route is meant as an exception",
-                    ),
-            );
-        }
-    }
 }

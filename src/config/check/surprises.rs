@@ -2,17 +2,17 @@
 //!
 //! Files rely on their meaning, and pipelines on `check --strict`, so these are notices: `check` says what holds and
 //! which line to write, and its exit code does not depend on them. The exception is a condition of a restriction, which leaves
-//! requests unprotected if it matches too little: see [`super::restrictions`]. So are a [forgeable header](super::forged_identity)
+//! requests unprotected if it matches too little: see [`super::flaws`]. So are a [bypassed restriction](super::bypass)
 //! and a sample of HAProxy.
 
 use super::super::cluster::Cluster;
 use super::super::diagnostic::{Diagnostic, Diagnostics, Span};
 use super::super::route::{Route, RouteMatch};
 use super::super::table::{Map, Sp};
-use super::super::units::{ConfigAddress, RegexText, Scalar as _};
+use super::super::units::{ConfigAddress, Scalar as _};
 use super::super::{Advice, Document, advice, flow, jobs};
+use super::flaws::written_for_search;
 use super::restrictions::{self, Purpose};
-use crate::policy::Policy;
 use crate::search_regex::SearchRegex;
 use crate::telemetry::{AccessLog, AccessLogFormat};
 
@@ -21,14 +21,11 @@ pub fn surprises(document: &Document, out: &mut Diagnostics) {
     let config = &document.config;
     for (route, policy) in config.routes.iter().zip(&document.effective.policies) {
         let purpose = Purpose::of_route(config, route, policy);
-        patterns(&route.matches, purpose, out);
-        regexes(route, policy, purpose, out);
+        rewrite_regex(route, out);
         restrictions::check(&route.matches, purpose, out);
         texts(route, out);
     }
     for rule in config.caller_rules.iter().filter(|rule| rule.peers.is_some()) {
-        patterns(&rule.matches, Purpose::Restriction, out);
-        condition_regexes(&rule.matches, true, Purpose::Restriction, out);
         restrictions::check(&rule.matches, Purpose::Restriction, out);
     }
     for edits in config.written_header_edits() {
@@ -42,7 +39,7 @@ pub fn surprises(document: &Document, out: &mut Diagnostics) {
         only_the_root(last, out);
     }
     super::logins::surprises(config, out);
-    super::forged_identity::check(document, out);
+    super::bypass::check(document, out);
     shared_limits(document, out);
     plain_http(document, out);
 }
@@ -196,87 +193,8 @@ fn only_the_root(last: &Route, out: &mut Diagnostics) {
     }
 }
 
-/// Wildcards and regexes in conditions that compare literally.
-fn patterns(matched: &RouteMatch, purpose: Purpose, out: &mut Diagnostics) {
-    for host in matched.host.iter().flat_map(|hosts| hosts.iter()) {
-        if host.0.contains(['^', '$', '{', '~', '\\', '(']) || host.0.starts_with('.') || host.0 == "_" {
-            out.push(
-                purpose.diagnostic("H0710", format!("`{}` is not a pattern here", host.0))
-                    .at(host.span, "this matches only a host that literally contains these characters")
-                    .help("use an exact host or one that starts with `*.`; a route without `host` matches every host"),
-            );
-        }
-    }
-    for path in [&matched.path, &matched.path_prefix]
-        .into_iter()
-        .flatten()
-        .flat_map(|paths| paths.iter())
-    {
-        if let Some((key, value)) = jobs::path_pattern(&path.0) {
-            let below = if key == "path_regex" && matched.path.is_none() && !value.ends_with(['*', '$']) {
-                "(/.*)?"
-            } else {
-                ""
-            };
-            out.push(
-                purpose.diagnostic("H0710", format!("`{}` is not a pattern here", path.0))
-                    .at(path.span, "this matches only a path that literally contains these characters")
-                    .help(advice!("write " Instead("{key}: {}", flow::scalar(&(value + below))) " instead"))
-                    .note("if you mean these characters literally, use `path_regex` and escape them with a backslash"),
-            );
-        }
-    }
-    for (_, condition) in [&matched.headers, &matched.query]
-        .into_iter()
-        .flatten()
-        .flat_map(|map| map.iter())
-    {
-        let Some(exact) = condition
-            .exact
-            .as_ref()
-            .filter(|exact| exact.span == condition.span)
-        else {
-            continue;
-        };
-        let meant = match exact.as_str() {
-            "*" => "present: true".to_owned(),
-            regex if regex.starts_with('^') => format!(
-                "regex: {}",
-                flow::scalar(&format!("{regex}.*").replace("$.*", "$"))
-            ),
-            glob if glob.contains('*') && glob != "*/*" => format!(
-                "regex: {}",
-                flow::scalar(&regex::escape(glob).replace("\\*", ".*"))
-            ),
-            _ => continue,
-        };
-        out.push(
-            purpose
-                .diagnostic(
-                    "H0710",
-                    format!("`{}` is not a pattern here", out.sources.slice(exact.span)),
-                )
-                .at(
-                    exact.span,
-                    advice!("it is compared literally; write " Block("{{ {meant} }}")),
-                )
-                .note(format!(
-                    "if you mean these characters literally, write `{{ exact: … }}` to silence this {}",
-                    purpose.noun()
-                )),
-        );
-    }
-}
-
-/// Regexes that seem to be copied from a proxy that searches for them.
-fn regexes(route: &Route, policy: &Policy, purpose: Purpose, out: &mut Diagnostics) {
-    // A route that keeps clients out fails in silence if it matches too little, so there a doubt is enough.
-    let restricts = !policy.allow.0.is_empty()
-        || route
-            .direct_response
-            .iter()
-            .any(|response| response.status.value >= 400);
-    condition_regexes(&route.matches, restricts, purpose, out);
+/// The regex of a rewrite that seems to be copied from a proxy that searches for it.
+fn rewrite_regex(route: &Route, out: &mut Diagnostics) {
     if let Some(rewrite) = route.rewrite.as_ref().and_then(|rewrite| rewrite.regex.as_ref())
         && let Some(regex) = SearchRegex::parse(&rewrite.pattern.0)
         && (regex.is_half_anchored() || regex.is_piece_of_path())
@@ -288,55 +206,6 @@ fn regexes(route: &Route, policy: &Policy, purpose: Purpose, out: &mut Diagnosti
             Purpose::Routing,
         ));
     }
-}
-
-fn condition_regexes(matched: &RouteMatch, doubts_bare: bool, purpose: Purpose, out: &mut Diagnostics) {
-    let conditions = matched
-        .headers
-        .iter()
-        .chain(&matched.query)
-        .flat_map(|map| map.iter());
-    let values = conditions.filter_map(|(_, condition)| Some((condition.regex.as_ref()?, "value")));
-    for (written, noun) in matched.path_regex.iter().map(|path| (path, "path")).chain(values) {
-        let Some(regex) = SearchRegex::parse(&written.0) else {
-            continue;
-        };
-        if regex.is_half_anchored() || (noun == "path" && regex.is_piece_of_path()) {
-            // One warning is enough for a regex that is already known to match no path.
-            let is_about_it = |found: &Diagnostic| {
-                found.code == "W0641"
-                    && found
-                        .primary
-                        .as_ref()
-                        .is_some_and(|label| label.span == written.span)
-            };
-            let is_reported = purpose == Purpose::Restriction && out.iter().any(is_about_it);
-            let purpose = if is_reported { Purpose::Routing } else { purpose };
-            out.push(written_for_search(written, &regex, noun, purpose));
-        } else if doubts_bare && regex.is_bare() {
-            // `/teams/[0-9]+/keys` is most likely meant as it is, so it must not fail `--strict`.
-            out.push(written_for_search(written, &regex, noun, Purpose::Routing));
-        }
-    }
-}
-
-fn written_for_search(
-    written: &Sp<RegexText>,
-    regex: &SearchRegex<'_>,
-    noun: &str,
-    purpose: Purpose,
-) -> Diagnostic {
-    purpose
-        .diagnostic("H0717", format!("this regex must match the whole {noun}"))
-        .at(
-            written.span,
-            "nginx, HAProxy, Caddy and Traefik would accept a partial match",
-        )
-        .help(advice!("to match what they match, write " YamlSample("{}", flow::scalar(&regex.whole()))))
-        .note(format!(
-            "if you do mean the whole {noun}, write `^…$` to silence this {}",
-            purpose.noun()
-        ))
 }
 
 /// Variables in texts that are sent as they are.

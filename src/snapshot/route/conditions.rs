@@ -6,7 +6,7 @@ use crate::edge::EdgeRules;
 use crate::route::policy;
 use crate::{Action, allow};
 use bellwether_config::units::{HostPatternText, UrlPath};
-use bellwether_config::{Document, Sp, route as written};
+use bellwether_config::{Sp, route as written};
 use bellwether_message::{path, readings};
 use bellwether_route::addresses::{AddressUse, Addresses};
 use bellwether_route::{
@@ -69,39 +69,18 @@ pub(crate) fn matches(
 }
 
 /// The entries of `match.client_ip`. What the route does to these clients decides what is safe while their file is damaged.
-pub(super) fn matched_clients(
-    index: usize,
-    route: &written::Route,
-    cx: &mut CompileContext<'_>,
-) -> Vec<Addresses> {
+pub(super) fn matched_clients(route: &written::Route, cx: &mut CompileContext<'_>) -> Vec<Addresses> {
     let Some(written) = &route.matches.client_ip else {
         return Vec::new();
     };
     let refuses = (route.direct_response.as_ref()).is_some_and(|response| response.status.value >= 400);
-    let used = match (
-        refuses,
-        route.redirect.is_some() || only_restricts(index, cx.document),
-    ) {
+    let used = match (refuses, &route.redirect) {
         (true, _) => AddressUse::Blocks,
-        (false, true) => AddressUse::Identifies,
-        (false, false) => AddressUse::Admits,
+        (false, Some(_)) => AddressUse::Identifies,
+        // A client that such a list loses keeps the restrictions of the route: see `damaged_lists`.
+        (false, None) => AddressUse::Admits,
     };
     cx.access_files.entries(written, used)
-}
-
-/// True if the route at `index` has an `allow`, and the next one sends everybody else to the same cluster without any.
-fn only_restricts(index: usize, document: &Document) -> bool {
-    let routes = document.config.routes.iter().zip(&document.effective.policies);
-    let mut routes = routes
-        .skip(index)
-        .map(|(route, policy)| (route, !policy.allow.0.is_empty()));
-    let (Some((own, true)), Some((next, false))) = (routes.next(), routes.next()) else {
-        return false;
-    };
-    !next.matches.span.is_written()
-        && next.listeners.is_none()
-        && own.cluster_names().next().is_some()
-        && (own.cluster_names().map(|name| name.as_str())).eq(next.cluster_names().map(|name| name.as_str()))
 }
 
 /// Makes a route that closes `/db%3Adrop` take `/db:drop` too, which is the same to most services, and likewise for its other

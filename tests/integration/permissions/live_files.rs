@@ -11,7 +11,7 @@ use super::withdrawal::{echoes, lasting};
 use crate::edge::claims::key_set;
 use crate::edge::jwt::{claims, token};
 use crate::status::problem;
-use crate::support::client::Client;
+use crate::support::client::{Client, ask};
 use crate::support::eventually_async;
 use crate::support::proxy::{Proxy, Start, proxy};
 
@@ -97,6 +97,56 @@ async fn a_list_in_front_of_a_refusal_is_an_allowlist_even_if_its_route_has_a_li
     save(&proxy, "list", "192.0.2.1\nmistake\n");
     until_status(&proxy, &client(2), 403).await;
     assert_eq!(status(&proxy, &client(1)).await, 200);
+}
+
+/// Starts these routes with a list of the clients 1 and 2, and damages it so that it loses client 2.
+async fn with_lost_client(routes: &str, app: &crate::support::upstream::Upstream) -> Proxy {
+    let start = Start::new(&config(routes, app)).file("users", &users(&["ada"]));
+    let proxy = start.file("list", "192.0.2.1\n192.0.2.2\n").start().await;
+    save(&proxy, "list", "192.0.2.1\n<html>\n");
+    damage(&proxy).await;
+    // It takes two readings to remove an address.
+    tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+    proxy
+}
+
+#[tokio::test]
+async fn a_client_that_a_damaged_list_has_lost_keeps_the_restrictions_of_its_route() {
+    let app = lasting();
+    let routes = "    match: { client_ip: '${file:list}', path: /a }\n    allow: { users: users }\n  \
+        - { match: { client_ip: '${file:list}', path: /b }, rate_limit: { rate: 1/h, burst: 1 }, cluster: app }\n  \
+        - { match: { client_ip: '${file:list}', path: /c }, max_body_size: 1B, cluster: app }\n  \
+        - { match: { path: /ping }, direct_response: {} }\n  - cluster: app\n";
+    let proxy = with_lost_client(routes, &app).await;
+    let post = async |path, fields: &str| ask(proxy.web(), "POST", path, fields, b"body").await.status;
+    for (path, expected) in [
+        ("/a", 401),
+        ("/A/", 401),
+        ("/%61", 401),
+        ("/b", 200),
+        ("/b", 429),
+        ("/c", 413),
+    ] {
+        assert_eq!(post(path, &client(2)).await, expected, "{path}");
+        assert_eq!(post(path, &client(3)).await, 200, "{path}");
+    }
+    assert_eq!(post("/a", &(client(2) + &login("ada"))).await, 200);
+    save(&proxy, "list", "192.0.2.1\n");
+    eventually_async("the repair counts", || async {
+        post("/a", &client(2)).await == 200
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_client_that_a_damaged_list_has_lost_keeps_no_privilege() {
+    let app = lasting();
+    let routes = "    match: { client_ip: '${file:list}' }\n    rate_limit: { rate: 1000/s }\n  \
+        - { allow: { users: users }, cluster: app }\n";
+    let proxy = with_lost_client(routes, &app).await;
+    assert_eq!(status(&proxy, &client(1)).await, 200);
+    assert_eq!(status(&proxy, &client(2)).await, 401);
+    assert_eq!(status(&proxy, &(client(2) + &login("ada"))).await, 200);
 }
 
 #[tokio::test]
