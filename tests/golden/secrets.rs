@@ -105,6 +105,22 @@ fn all_formats(found: &Diagnostics) -> String {
     )
 }
 
+/// A request without a connection has no user, so it needs this token.
+const TOKEN: &str = "operator";
+
+fn security() -> Security {
+    let settings = compile::AdminSettings {
+        address: "127.0.0.1:9901".parse().expect("an address"),
+        read_only: false,
+        dashboard: false,
+        bearer_token: Some(TOKEN.into()),
+        viewer_token: None,
+        heartbeat_token: None,
+        tls: None,
+    };
+    Security::of(&settings, false)
+}
+
 /// Responses of the admin API, and the explanations of some requests.
 async fn api(document: &Document, snapshot: Snapshot) -> String {
     let mut out = String::new();
@@ -126,7 +142,7 @@ async fn api(document: &Document, snapshot: Snapshot) -> String {
         log: subscriber(LogLevel::Info, LogFormat::Text, false, std::io::sink).1,
         readiness: Arc::default(),
         control: tokio::sync::mpsc::channel(1).0,
-        security: Arc::new(Security::default()).into(),
+        security: Arc::new(security()).into(),
         config: Arc::new(ConfigText::of(document)).into(),
         metrics_path: "/metrics".to_owned(),
         started: SystemTime::now(),
@@ -136,6 +152,7 @@ async fn api(document: &Document, snapshot: Snapshot) -> String {
     let router = admin::router(&context);
     for path in "overview listeners routes clusters/app breakers leaders config".split(' ') {
         let request = http::Request::get(format!("/api/v1/{path}")).header("host", "localhost");
+        let request = request.header("authorization", format!("Bearer {TOKEN}"));
         let request = request.body(String::new()).expect("a request");
         let response = router.clone().oneshot(request).await.expect("a response");
         assert_eq!(response.status(), 200, "{path}");
@@ -312,5 +329,67 @@ fn credentials_in_the_file_are_stars_in_its_excerpts() {
         advise(&reader, &mut found, &|_, _| {});
         let out = all_formats(&found);
         assert!(!out.contains("s3cr") && out.contains("****·*"), "{out}");
+    }
+}
+
+/// All that `check` shows of a configuration that is refused.
+fn refusal(path: &std::path::Path) -> String {
+    let reader = ConfigReader::new();
+    let mut found = reader.read(path).expect_err("a mistake");
+    advise(&reader, &mut found, &|_, _| {});
+    all_formats(&found)
+}
+
+#[test]
+fn a_file_that_is_no_configuration_is_not_quoted() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let [other, main] = ["other", "main.yaml"].map(|name| folder.path().join(name));
+    let config = "listeners: { web: ':1' }\nroutes: [{ direct_response: {} }]\ninclude: other\n";
+    std::fs::write(&main, config).expect("a file");
+    for text in [
+        &b"sesame"[..],
+        b"DB=sesame\r\nexport A=sesame;\r\n",
+        b"API_KEY=sesame;\n",
+        b"admin:$2y$05$sesame\n",
+        b"admin: sesame\nbob: sesame\n",
+        b"machine a.example login ada password sesame\n",
+        b"-----BEGIN PRIVATE KEY-----\nsesame\n-----END PRIVATE KEY-----\n",
+        b"\x30\x82\xffsesame",
+        br#"{"version":1,"private":"sesame"}"#,
+        b"apiVersion: v1\nclusters:\n- cluster: { data: sesame }\n",
+        b"ProxyPass / ajp://app/ secret=sesame\n",
+    ] {
+        std::fs::write(&other, text).expect("a file");
+        for out in [refusal(&other), refusal(&main)] {
+            assert!(out.contains("E0112") && !out.contains("sesame"), "{out}");
+        }
+    }
+    for text in [
+        "route: [{ cluster: sesame }]\n",
+        "runtime: { worker_threads: sesame }\n",
+    ] {
+        std::fs::write(&other, text).expect("a file");
+        let out = refusal(&main);
+        assert!(!out.contains("E0112") && out.contains("sesame"), "{out}");
+    }
+}
+
+#[test]
+fn the_content_of_a_secret_file_is_not_quoted_from_a_configuration() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let path = folder.path().join("main.yaml");
+    for lines in [
+        "DB=sesame",
+        "    basic_auth: ada:sesame",
+        "ada:$2y$05$sesame",
+        "-----BEGIN PRIVATE KEY-----\nsesame\n-----END PRIVATE KEY-----",
+        "    allow: { users: 'ada:sesame' }",
+        "    allow:\n      users:\n        ada: sesame",
+        "clusters: { a: { tls: { key: \"-----BEGIN PRIVATE KEY-----\\nsesame\" } } }",
+    ] {
+        let text = format!("listeners: {{ web: ':1' }}\nroutes:\n  - direct_response: {{}}\n{lines}\n");
+        std::fs::write(&path, text).expect("a file");
+        let out = refusal(&path);
+        assert!(!out.contains("sesame"), "{out}");
     }
 }

@@ -14,13 +14,25 @@ const KEY_ENDS: &str = "password passwd secret token credential pass";
 /// Whole names.
 const KEYS: &str = "pw pwd psk auth privatekey send sendhex";
 
+/// Beginnings of the hashes in password files.
+const HASHES: [&str; 8] = ["$2a$", "$2b$", "$2y$", "$apr1$", "$5$", "$6$", "$argon2", "{SHA}"];
+
 /// True if the name of a key or header, which may be misspelled, says that its value is a credential.
 pub(super) fn is_credential(key: &str, value: &str) -> bool {
     let key = key.to_ascii_lowercase();
     let letters = key.replace(|c: char| !c.is_ascii_alphanumeric(), "");
+    let has_sign = |sign: char| {
+        value
+            .split([' ', ','])
+            .next()
+            .is_some_and(|word| word.contains(sign))
+    };
     if KEY_PARTS.split(' ').any(|part| letters.contains(part))
         || key.contains("_token")
         || key.contains("-token")
+        || key.starts_with("x-") && key.ends_with("-key")
+        || key.ends_with("cookie") && has_sign('=')
+        || letters == "basicauth" && has_sign(':')
     {
         return true;
     }
@@ -141,9 +153,38 @@ pub(super) fn without_those_of_urls(text: &str) -> String {
     out + &text[copied..]
 }
 
+/// Credentials in a line that was pasted from another kind of file: the hash of a password, a value of `.env`, or a password
+/// of `.netrc`.
+fn of_other_files(line: &str) -> Option<Range<usize>> {
+    let end = line.trim_end().len();
+    let mut after_colons = line.match_indices(':').map(|(at, _)| at + 1);
+    if let Some(start) = after_colons.find(|at| HASHES.iter().any(|hash| line[*at..].starts_with(hash))) {
+        return Some(
+            start
+                ..line[start..end]
+                    .find([' ', '"', '\'', ','])
+                    .map_or(end, |length| start + length),
+        );
+    }
+    let is_variable = |name: &str| {
+        let name = name.trim_start().trim_start_matches("export ");
+        !name.is_empty()
+            && name
+                .bytes()
+                .all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit() || byte == b'_')
+    };
+    let start = match line.split_once('=') {
+        Some((name, _)) if is_variable(name) => name.len() + 1,
+        _ if line.contains(": ") || line.trim_start().starts_with('#') => return None,
+        _ => line.find("password ")? + "password ".len(),
+    };
+    (start < end).then_some(start..end)
+}
+
 /// Credentials in a line of a file, which need not be valid YAML.
 pub(super) fn in_line(line: &str) -> Vec<Range<usize>> {
     let mut found: Vec<_> = in_urls(line).into_iter().map(|url| url.secret).collect();
+    found.extend(of_other_files(line));
     let first_brace = line.find('{').unwrap_or(line.len());
     let mut at = 0;
     while let Some(colon) = line[at..].find(':').map(|colon| at + colon) {

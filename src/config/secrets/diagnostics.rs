@@ -137,10 +137,16 @@ fn written_credentials(found: &Diagnostics) -> BTreeSet<Span> {
         let mut start = 0;
         // Indentation of a key whose credential is on the next lines, as a list or a long text.
         let mut open = None;
+        let mut is_in_private_key = false;
         for line in source.text.split_inclusive('\n') {
             let mut ranges = credentials::in_line(line);
             let indent = line.len() - line.trim_start_matches([' ', '-']).len();
             let entry = line[indent..].trim_end();
+            if line.contains("PRIVATE KEY-----") {
+                is_in_private_key = !line.contains("-----END");
+            } else if is_in_private_key && !entry.contains(": ") {
+                ranges.push(indent..indent + entry.len());
+            }
             match entry
                 .split_once(": ")
                 .or_else(|| Some((entry.strip_suffix(':')?, "")))

@@ -10,6 +10,7 @@
 mod credentials;
 mod diagnostics;
 mod mask;
+pub(crate) mod other_files;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

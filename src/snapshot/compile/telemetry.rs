@@ -15,6 +15,9 @@ use bellwether_telemetry::{
     AccessFilter, AccessFormat, AccessKey, AccessOutput, AccessSettings, LogFormat, LogLevel, Zeros,
 };
 
+/// Headers with credentials, which the access log masks whatever `redact` lists.
+const ALWAYS_REDACTED: [&str; 4] = ["authorization", "cookie", "set-cookie", "proxy-authorization"];
+
 pub(crate) struct CompiledTelemetry {
     pub(crate) access_log: Option<AccessSettings>,
     pub(crate) access_fields: Arc<[(Arc<str>, LogTemplate)]>,
@@ -147,7 +150,8 @@ fn access_fields(
 ) -> Arc<[(Arc<str>, LogTemplate)]> {
     let compile = |text: &str| {
         LogTemplate::compile(text, |name| {
-            written.redact.iter().any(|hidden| hidden.value == name)
+            ALWAYS_REDACTED.contains(&name.as_str())
+                || written.redact.iter().any(|hidden| hidden.value == name)
         })
     };
     let mut fields: Vec<(Arc<str>, LogTemplate)> = Vec::new();

@@ -29,6 +29,16 @@ async fn a_line_has_the_chosen_fields_and_no_redacted_header() {
 }
 
 #[tokio::test]
+async fn redact_adds_to_the_headers_that_are_masked_by_default() {
+    let settings = "include: status, redact: x-tenant, \
+                    fields: { tenant: '{header:x-tenant}', cookie: '{header:cookie}', agent: '{header:user-agent}' }";
+    assert_eq!(
+        line(settings).await.trim_end(),
+        r#"{"status":200,"fields":{"tenant":"***, ***","cookie":"***","agent":"curl"}}"#
+    );
+}
+
+#[tokio::test]
 async fn the_combined_format_has_the_query_unless_that_is_emptied() {
     for (settings, end) in [
         ("", r#"] "GET /find?q=1 HTTP/1.1" 200 2 "http://a/\"" "curl""#),
