@@ -45,10 +45,7 @@ pub(super) fn add(
     };
     let further = spelling.further_routes().iter();
     for route in further.filter_map(|index| snapshot.routes.get(*index as usize)) {
-        let effect = format!(
-            "must pass the access rules and rate limits of route `{}`",
-            route.name
-        );
+        let effect = format!("must pass the access rules and limits of route `{}`", route.name);
         explanation.edge.push(note("also", effect));
         if explanation.result.starts_with("would be refused") {
             continue;

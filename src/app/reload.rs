@@ -209,7 +209,6 @@ impl Supervisor {
                 &mut diagnostics,
             );
             copies::check_same_folders(&current, &compiled.snapshot, &document, &mut diagnostics);
-            compiled.plan.check_emptied_paths(&self.plan, &mut diagnostics);
             copies::inherit(&current, &compiled.snapshot);
             replicas::check_reload(&current, &compiled.snapshot, &document, &mut diagnostics);
             registry_move::check_reload(&current, &compiled.snapshot, &document, &mut diagnostics);

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_admin::findings::{Notice, empty_path};
+use bellwether_admin::findings::Notice;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::reload::body_files;
@@ -66,12 +66,6 @@ impl Supervisor {
             Notice::CertificateRefused { .. } => report.outcome != ReloadOutcome::Applied,
             _ => true,
         });
-    }
-
-    /// Reports the routes in force whose `allow` protects nothing.
-    pub(super) fn report_empty_paths(&self) {
-        let problems = self.plan.empty_paths().map(|(route, key)| empty_path(route, key));
-        self.admin.kept.status.report_configuration(problems.collect());
     }
 
     /// Begins to look for changes of the files that no reload follows.

@@ -474,7 +474,6 @@ impl Supervisor {
     }
 
     pub(super) fn publish_facts(&self, trigger: ReloadTrigger, changes: &[String]) {
-        self.report_empty_paths();
         let snapshot = self.cell.load();
         let process = self.registry.recorder().process();
         process.set_config(ConfigInForce {

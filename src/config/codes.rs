@@ -34,7 +34,10 @@ pub const CODES: &[(&str, &str)] = &[
         "E0111",
         "The file contains an invisible character, or one that looks like another.",
     ),
-    ("E0112", "The file is the configuration of another program."),
+    (
+        "E0112",
+        "The file is not a Bellwether configuration, but that of another program or a file such as `.env`.",
+    ),
     ("E0201", "A key is unknown."),
     ("E0202", "A required key is missing."),
     (
@@ -136,6 +139,18 @@ pub const CODES: &[(&str, &str)] = &[
         "A transaction step depends on a response that may not have arrived yet.",
     ),
     ("E0518", "HTTP/3 is enabled on a listener that cannot support it."),
+    (
+        "E0540",
+        "A safe method such as GET runs a transaction, so a crawler could trigger it.",
+    ),
+    (
+        "E0541",
+        "`replicate` has neither `late` nor `versions`, so a restart would lose undelivered writes.",
+    ),
+    (
+        "E0545",
+        "A route with a `cache` goes to a cluster with a `leader`, but names no consistency level.",
+    ),
     ("E0601", "A referenced file is missing or unreadable."),
     ("E0602", "A certificate or private key cannot be used."),
     ("E0603", "The proxy cannot listen on an address."),
@@ -193,7 +208,15 @@ pub const CODES: &[(&str, &str)] = &[
     ),
     (
         "E0636",
-        "A reload would leave a route with `allow` without a path to protect.",
+        "A route with `allow` has no path or listener to protect, so a later route would serve its requests.",
+    ),
+    (
+        "E0637",
+        "A restriction cannot work, so the requests that it is written for would be open.",
+    ),
+    (
+        "E0638",
+        "A route without `listeners` would be served without the client certificates or `accept_from` of one listener.",
     ),
     ("E0640", "An `acme` setting cannot be used."),
     (
@@ -210,7 +233,7 @@ pub const CODES: &[(&str, &str)] = &[
         "W0502",
         "Two durations conflict, such as a health check's timeout that exceeds its interval.",
     ),
-    ("W0503", "Writes may be executed twice or out of order."),
+    ("W0503", "Writes may be executed twice."),
     (
         "W0504",
         "No epoch is reported, so the proxy cannot choose between two members that claim to be the leader.",
@@ -228,10 +251,6 @@ pub const CODES: &[(&str, &str)] = &[
         "A TCP health check of MariaDB or MySQL fills its log, and passes even if it refuses all clients.",
     ),
     (
-        "W0515",
-        "Reads go to database replicas however far they lag, because no `consistency` is set.",
-    ),
-    (
         "W0517",
         "The cluster of a PostgreSQL listener has no `leader.user`.",
     ),
@@ -244,10 +263,6 @@ pub const CODES: &[(&str, &str)] = &[
     (
         "W0530",
         "A transaction's idempotency keys could stop being recognised, or are shared between clients.",
-    ),
-    (
-        "W0531",
-        "A safe method such as GET runs a transaction, so a crawler could trigger it.",
     ),
     ("W0532", "A secret would be saved in the transaction store."),
     (
@@ -278,7 +293,7 @@ pub const CODES: &[(&str, &str)] = &[
     ),
     (
         "W0626",
-        "Captured connections to ports outside `http_ports` bypass the listener's mutual TLS.",
+        "A listener that requires client certificates refuses captured connections to ports outside `http_ports`.",
     ),
     (
         "W0630",
@@ -295,16 +310,12 @@ pub const CODES: &[(&str, &str)] = &[
         "Entries of `sni` share a certificate, and therefore do not advertise HTTP/3.",
     ),
     (
-        "W0635",
-        "A route that matches on a host lets callers bypass part of an access rule in the mesh.",
-    ),
-    (
         "W0636",
         "A rule's `workloads` looks like a misspelling of this proxy's workload.",
     ),
     (
         "W0637",
-        "A sidecar's access rule matches on the host, so callers can bypass it by sending another.",
+        "A sidecar's rule matches on the host, which the caller chooses.",
     ),
     ("W0640", "A path contains a dot segment or repeated slashes."),
     (
@@ -328,10 +339,6 @@ pub const CODES: &[(&str, &str)] = &[
         "A restriction probably matches less than intended, as with the literal `*` in `/admin/*`.",
     ),
     (
-        "W0646",
-        "A client can forge an identity header through another route to the same cluster.",
-    ),
-    (
         "W0647",
         "A value contains a sample of HAProxy, such as `%[src]`, which is sent as literal text.",
     ),
@@ -340,8 +347,8 @@ pub const CODES: &[(&str, &str)] = &[
         "A directive of nginx or HAProxy is indented so that YAML reads it as part of the value above it.",
     ),
     (
-        "W0670",
-        "A directory that `files` serves contains the configuration file.",
+        "W0649",
+        "A route that any client can choose comes before a restriction on some of its paths.",
     ),
     ("H0701", "A cluster has several endpoints but no health check."),
     ("H0702", "A route has no `name`."),

@@ -127,7 +127,8 @@ fn pasted_lines(file: FileId, text: &str, errors: &[&Diagnostic]) -> Option<Diag
     Some(pasted::with_lines(problem, found.iter().map(Directive::line)))
 }
 
-/// W0648: directives that YAML has joined to the value above them, because they are indented further than its key.
+/// W0648: directives that YAML has joined to the value above them, because they are indented further than its key. A restriction
+/// among them makes it an error.
 pub(crate) fn folded_lines(node: &Node, out: &mut Diagnostics) {
     match &node.kind {
         NodeKind::List(items) => items.iter().for_each(|item| folded_lines(item, out)),
@@ -149,6 +150,9 @@ pub(crate) fn folded_lines(node: &Node, out: &mut Diagnostics) {
             .help("replace the lines with our settings; if they are meant as text, put the value in quotes");
             let mut warning = pasted::with_lines(warning, found.iter().map(Directive::line));
             warning.folded_into = Some(node.span);
+            if found.iter().any(Directive::restricts) {
+                (warning.severity, warning.code) = (Severity::Error, "E0637");
+            }
             out.push(warning);
         }
         _ => {}
@@ -158,7 +162,15 @@ pub(crate) fn folded_lines(node: &Node, out: &mut Diagnostics) {
 /// One error for folded directives that have made their value invalid. The value's own error would quote their arguments.
 fn spoilt_value(found: &Diagnostics) -> Option<Diagnostic> {
     let mut problem = (found.iter())
-        .find(|problem| (problem.folded_into).is_some_and(|value| found.has_errors_within(value)))?
+        .find(|problem| {
+            let is_within =
+                |value: Span, other: &Diagnostic| value.contains(other.span()) && other.folded_into.is_none();
+            (problem.folded_into).is_some_and(|value| {
+                found
+                    .iter()
+                    .any(|other| other.is_error() && is_within(value, other))
+            })
+        })?
         .clone();
     (problem.severity, problem.code) = (Severity::Error, "E0101");
     Some(problem)
@@ -181,6 +193,19 @@ struct Directive<'a> {
 impl Directive<'_> {
     fn line(&self) -> pasted::Line {
         pasted::explain(self.span, self.name, self.arguments, self.end == Some('{'))
+    }
+
+    /// True for a directive that keeps requests out.
+    fn restricts(&self) -> bool {
+        let first = self.arguments.split(' ').next().unwrap_or("");
+        match self.name {
+            "deny" | "internal" | "limit_except" | "limit_req" | "limit_conn" => true,
+            "auth_basic" | "auth_request" | "auth_jwt" | "ssl_verify_client" => first != "off",
+            "return" => first.starts_with('4'),
+            "http-request" | "tcp-request" | "stats" => (self.arguments.split(' ').take(2))
+                .any(|word| matches!(word, "deny" | "reject" | "auth" | "tarpit" | "silent-drop")),
+            _ => false,
+        }
     }
 
     /// False for a line that may be YAML with a mistake, such as `timeout 5s`.

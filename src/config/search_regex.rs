@@ -4,6 +4,15 @@ use regex_syntax::ast::{self, Ast};
 use regex_syntax::hir::literal::{ExtractKind, Extractor};
 use regex_syntax::hir::{Class, Hir, HirKind, Look};
 
+/// Parses a regex without Unicode classes, which are slow to build and do not matter to the checks.
+pub(crate) fn parse(text: &str) -> Option<Hir> {
+    let mut parser = regex_syntax::ParserBuilder::new()
+        .unicode(false)
+        .utf8(false)
+        .build();
+    parser.parse(text).ok()
+}
+
 /// A parsed regex.
 pub(crate) struct SearchRegex<'a> {
     text: &'a str,
@@ -12,14 +21,9 @@ pub(crate) struct SearchRegex<'a> {
 
 impl<'a> SearchRegex<'a> {
     pub(crate) fn parse(text: &'a str) -> Option<Self> {
-        // Unicode classes are slow to build, and do not matter here.
-        let mut parser = regex_syntax::ParserBuilder::new()
-            .unicode(false)
-            .utf8(false)
-            .build();
         Some(Self {
             text,
-            hir: parser.parse(text).ok()?,
+            hir: parse(text)?,
         })
     }
 
@@ -46,6 +50,11 @@ impl<'a> SearchRegex<'a> {
     pub(crate) fn is_half_anchored(&self) -> bool {
         self.hir.properties().look_set().contains_anchor()
             && !(reaches(&self.hir, Look::Start) && reaches(&self.hir, Look::End))
+    }
+
+    pub(crate) fn begins_with_slash(&self) -> bool {
+        let starts = Extractor::new().extract(&self.hir);
+        (starts.literals()).is_some_and(|all| all.iter().all(|start| start.as_bytes().starts_with(b"/")))
     }
 
     /// True if it says at neither end what may come before or after it.

@@ -37,6 +37,15 @@ pub struct Sp<T> {
 }
 
 impl<T> Sp<T> {
+    /// A value that stands in no file.
+    pub(crate) const fn unplaced(value: T) -> Self {
+        Self {
+            value,
+            span: Span::DEFAULT,
+            key: Span::DEFAULT,
+        }
+    }
+
     /// True if the value is written in a file.
     #[must_use]
     pub const fn is_written(&self) -> bool {

@@ -257,6 +257,16 @@ impl Replay {
         }
     }
 
+    /// Lowers the limit on the length of the content. False if the announced length exceeds it.
+    #[must_use]
+    pub fn lower_limit(&self, limit: u64) -> bool {
+        self.source.as_ref().is_none_or(|source| {
+            let source = &mut *source.borrow_mut();
+            source.limit = source.limit.min(limit);
+            source.announced.is_none_or(|length| length <= limit)
+        })
+    }
+
     /// Keeps trailers with these names from all attempts, in every spelling.
     pub fn withhold_trailers(&self, names: impl IntoIterator<Item = impl Into<HeaderName>>) {
         let Some(source) = &self.source else { return };

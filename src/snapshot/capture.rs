@@ -176,6 +176,9 @@ pub(crate) fn of_listener(
     if listener.direction.value == Direction::Outbound {
         unrouted.metrics = cx.registry.recorder().outbound_route(PASSED);
     }
+    let identity_headers =
+        bellwether_config::check::IdentityHeaders::of(&cx.document.config, &cx.document.effective);
+    unrouted.remove_from_requests(identity_headers.forgeable_without_route(name));
     let unrouted = Arc::new(unrouted);
     let recorder = cx.registry.recorder();
     let tcp = || Tcp {

@@ -31,6 +31,8 @@ use bellwether_message::sticky::StickyCookie;
 pub struct EdgeRules {
     /// Ways into the route, of which one is enough; none if the route is open.
     pub allow: Option<Arc<[AccessRule]>>,
+    /// Headers that this or another route fills from a verified identity. A client's own values are removed.
+    pub forgeable: Box<[http::HeaderName]>,
     /// Limit of request bodies in place of the listener's. The inner none is `off`.
     pub max_body: Option<Option<u64>>,
     /// Settings of CORS.
@@ -60,7 +62,7 @@ pub struct EdgeRules {
 }
 
 compare!(EdgeRules {
-    equal: max_body, cors, compression, grpc_web, error_page, is_sticky, is_to_login_service, files,
+    equal: forgeable, max_body, cors, compression, grpc_web, error_page, is_sticky, is_to_login_service, files,
         request_buffer, response_buffer, fields, has_https_redirects, cache;
     unchanged: allow;
 });
@@ -117,6 +119,7 @@ pub(crate) fn rules(
     let rules = EdgeRules {
         is_sticky,
         is_to_login_service: false,
+        forgeable: Box::default(),
         allow: (!entries.is_empty()).then(|| {
             let rules = allow::rules(&policy.allow, cx);
             // A route with an empty condition admits nobody.

@@ -386,6 +386,7 @@ fn one(
         destinations: None,
         restricted_spellings: RestrictedSpellings::new(
             conditions().map(|(route, matches)| (&**route, matches)),
+            listener.original_destination.value.is_some(),
         )
         .map(Arc::new),
         served_folders: ServedFolders::new(conditions(), |root| root.canonicalize().ok()).map(Arc::new),

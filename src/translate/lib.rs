@@ -13,6 +13,7 @@
 mod api;
 mod backend;
 mod check;
+mod gaps;
 mod gateway;
 mod host;
 mod ingress;

@@ -227,7 +227,15 @@ impl Translator {
             let name = gateway.object.name();
             let members = members.remove(name).unwrap_or_default();
             let shares: Vec<&Share> = members.iter().map(|(_, share)| *share).collect();
-            let output = self.output(gateway, &shares, before.remove(name), objects);
+            let (output, blocked) = self
+                .output(gateway, &shares, before.remove(name), objects)
+                .unzip();
+            let blocked = blocked.into_iter().flatten().map(|(at, message)| Event {
+                object: routes[members[at].0].key.clone(),
+                reason: "RestrictionCannotWork",
+                message,
+            });
+            translation.events.extend(blocked);
             translation
                 .gateways
                 .extend(output.map(|output| (name.clone(), output)));
@@ -404,7 +412,7 @@ impl Translator {
         shares: &[&Share],
         before: Option<KnownGateway>,
         objects: &Objects,
-    ) -> Option<GatewayOutput> {
+    ) -> Option<(GatewayOutput, Vec<output::Blocked>)> {
         let object = gateway.object;
         let before = before.filter(|before| before.uid == object.uid());
         if gateway.ports.is_empty() {
@@ -423,6 +431,14 @@ impl Translator {
             known: &mut self.clusters,
             identity: self.memory.has_mesh.then_some(&self.identity),
         };
+        let (files, blocked) = output::files(
+            gateway,
+            &parameters,
+            &self.settings.pods,
+            shares,
+            &mut clusters,
+            &files.unwrap_or_default(),
+        );
         let output = GatewayOutput {
             manifests: output::manifests(
                 gateway,
@@ -432,14 +448,7 @@ impl Translator {
                 &self.settings.pods,
                 clusters.identity,
             ),
-            files: output::files(
-                gateway,
-                &parameters,
-                &self.settings.pods,
-                shares,
-                &mut clusters,
-                &files.unwrap_or_default(),
-            ),
+            files,
             stamp: gateway.stamp(),
         };
         let known = KnownGateway {
@@ -449,7 +458,7 @@ impl Translator {
             files: output.files.clone(),
         };
         self.gateways.insert(object.name().clone(), known);
-        Some(output)
+        Some((output, blocked))
     }
 }
 

@@ -207,7 +207,12 @@ fn a_credential_hides_neither_names_nor_advice() {
 }
 
 #[test]
-fn directives_that_yaml_joins_to_a_value_get_a_warning() {
+fn directives_that_yaml_joins_to_a_value_get_a_warning_or_an_error_if_they_restrict() {
+    let (output, _) = advised(&route("name: admin\n      proxy_read_timeout 5s;"));
+    assert!(
+        output.starts_with("warning[W0648]") && !output.contains("error["),
+        "{output}"
+    );
     for (lines, names) in [
         (
             "name: admin\n      allow 10.0.0.0/8;\n      deny all;",
@@ -224,7 +229,7 @@ fn directives_that_yaml_joins_to_a_value_get_a_warning() {
     ] {
         let (output, after) = advised(&route(lines));
         assert!(
-            output.starts_with("warning[W0648]") && !output.contains("error["),
+            output.starts_with("error[E0637]") && output.matches("error[").count() == 1,
             "{output}"
         );
         assert_named(&output, names);

@@ -221,25 +221,24 @@ clusters: {{ app: {{ endpoints: ['{}'] }} }}
 }
 
 #[test]
-fn a_sidecars_rule_for_a_host_holds_for_the_names_of_its_service_and_gets_a_warning() {
+fn a_sidecars_rule_for_a_host_is_refused_if_another_host_gets_around_it() {
+    let is_refused = |start: &str, routes: &str| {
+        let folder = tempfile::tempdir().unwrap();
+        std::fs::write(
+            folder.path().join("bellwether.yaml"),
+            format!("{start}routes: [{routes}]\n"),
+        )
+        .unwrap();
+        text(&run(folder.path(), &["check", "bellwether.yaml"]).stderr).contains("error[E0637]")
+    };
     let rule = |conditions: &str| format!("{{ match: {{ {conditions} }}, allow: 10.0.0.0/8 }}");
-    for written in ["orders", "orders.shop", "orders.shop.svc.cluster.local"] {
-        let rule = rule(&format!("host: {written}"));
-        warns(MESH, &rule, "W0637");
-        for (host, is_closed) in [
-            ("orders", true),
-            ("Orders.shop:80", true),
-            ("orders.shop.svc", true),
-            ("orders.shop.svc.other.domain.", true),
-            ("orders.example.com", false),
-            ("cart.shop", false),
-        ] {
-            let explain = ["explain", "GET", &format!("http://{host}/"), "--listener", "in"];
-            let said = printed(&format!("{MESH}routes: [{rule}]\n"), &explain);
-            assert_eq!(said.contains("with 403"), is_closed, "{written} {host}: {said}");
-        }
+    for conditions in [
+        "host: orders",
+        "host: orders.shop.svc.cluster.local",
+        "headers: { host: orders }",
+    ] {
+        assert!(is_refused(MESH, &rule(conditions)), "{conditions}");
     }
-    warns(MESH, &rule("headers: { host: orders }"), "W0637");
     warns(MESH, &rule("port: 8080"), "");
     warns(
         MESH,
@@ -251,7 +250,25 @@ fn a_sidecars_rule_for_a_host_holds_for_the_names_of_its_service_and_gets_a_warn
         "{ listeners: out, match: { host: orders }, direct_response: { status: 403 } }",
         "",
     );
-    let routes = "{ match: { host: orders }, direct_response: { status: 403 } }, { direct_response: {} }";
-    warns(&format!("profile: sidecar\n{WEB}"), routes, "W0637");
+    let routes = "{ match: { host: orders }, direct_response: { status: 403 } }, { files: . }";
+    assert!(is_refused(&format!("profile: sidecar\n{WEB}"), routes));
     warns(WEB, routes, "");
+}
+
+#[test]
+fn a_rule_for_the_host_of_an_outbound_call_holds_for_the_names_of_its_service() {
+    let start =
+        "listeners: { out: { address: ':15001', direction: outbound, original_destination: true } }\n";
+    let rule = "{ listeners: out, match: { host: orders.shop.svc }, direct_response: { status: 403 } }";
+    warns(start, rule, "W0637");
+    for (host, is_closed) in [
+        ("Orders.shop:80", true),
+        ("orders.shop.svc.other.domain.", true),
+        ("orders.example.com", false),
+        ("cart.shop", false),
+    ] {
+        let explain = ["explain", "GET", &format!("http://{host}/"), "--listener", "out"];
+        let said = printed(&format!("{start}routes: [{rule}]\n"), &explain);
+        assert_eq!(said.contains("with 403"), is_closed, "{host}: {said}");
+    }
 }

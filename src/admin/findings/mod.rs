@@ -12,7 +12,6 @@
 mod acme;
 mod called;
 mod drill;
-mod empty_path;
 mod facts;
 mod hidden_caller;
 mod http3;
@@ -37,7 +36,6 @@ use bellwether_core::status::{Finding, Impact, words};
 pub use acme::DueCertificate;
 pub(crate) use called::{CalledFacts, judge_called};
 pub(crate) use drill::{drill_finding, mark_drilled};
-pub use empty_path::empty_path;
 pub(crate) use facts::{BreakerFacts, ClusterFacts, EndpointFacts, LeaderFacts, RouteFacts, TroubleKind};
 pub(crate) use hidden_caller::hidden_caller;
 pub use http3::Http3Notice;

@@ -26,8 +26,6 @@ pub struct StatusBoard {
     pub(super) notices: Mutex<BTreeMap<String, Notice>>,
     /// Access files that are not in force as they are written.
     pub(super) access_files: Mutex<Vec<AccessFileProblem>>,
-    /// Problems of the configuration in force.
-    pub(super) configuration: Mutex<Vec<Finding>>,
     /// Reasons that operators gave for orders, and the ends of the orders, by breaker.
     pub(crate) reasons: Mutex<BTreeMap<Arc<str>, (String, Moment)>>,
     /// Signal after each judgement; true after the last one.
@@ -94,11 +92,6 @@ impl StatusBoard {
     /// Reports the problems of all access files, in place of the earlier ones.
     pub fn report_access_files(&self, problems: Vec<AccessFileProblem>) {
         *self.access_files.lock() = problems;
-    }
-
-    /// Reports the problems of the configuration in force, in place of the earlier ones.
-    pub fn report_configuration(&self, problems: Vec<Finding>) {
-        *self.configuration.lock() = problems;
     }
 
     /// True if this is the latest report with the key.

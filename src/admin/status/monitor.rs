@@ -79,7 +79,6 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     findings.extend(notices::of_capture());
     findings.extend(notices::of_log(snapshot));
     findings.extend(notices::of_access_files(context));
-    findings.extend(context.kept.status.configuration.lock().iter().cloned());
     findings.extend(harm::findings(&agenda, &state.hangs, now));
     super::overload::add_to(&mut findings, &agenda, now);
     let failed_calls = (state.called).add_to(&mut findings, &context.recorder.process(), &agenda, now);

@@ -142,7 +142,9 @@ fn corrections(
                 .and_then(|text| place.swap(&paths::condition("path", text)?))
                 .map(TextEdit::guess),
         ],
-        "W0501" => vec![other.and_then(|other| place.inside("route")?.move_before(other.inside("route")?))],
+        "W0501" | "E0637" if problem.help.as_ref().is_some_and(|help| help.starts_with("move")) => {
+            vec![other.and_then(|other| place.inside("route")?.move_before(other.inside("route")?))]
+        }
         _ => Vec::new(),
     }
 }

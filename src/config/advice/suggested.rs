@@ -64,7 +64,7 @@ fn is_certain(problem: &Diagnostic, suggestion: &Suggestion, marked: &str) -> bo
         // Each program has its own unit for a bare number.
         ("E0301" | "E0302" | "E0303" | "E0304", _) => marked.parse::<f64>().is_err(),
         // Wildcards differ between proxies.
-        ("H0710" | "W0645", _) => false,
+        ("H0710" | "W0645" | "E0637" | "E0638", _) => false,
         ("H0711", _) => crate::jobs::has_same_value(marked),
         // Two wrong letters may be another word.
         (_, Suggestion::Meant(word)) => strsim::osa_distance(&letters(word), &letters(marked)) <= 1,

@@ -68,15 +68,10 @@ fn routes(config: &Config, out: &mut Diagnostics) {
         let listeners = empty(route.listeners.as_ref()).map(|at| ("listeners", at));
         if let Some((key, at)) = listeners.or_else(|| empty_condition(&route.matches, &out.sources)) {
             let name = config.route_name(index);
-            let opens_path = !route.policy.allow.0.is_empty() && key.starts_with("path");
-            let effect = match opens_path {
-                true => format!("the `allow` of route `{name}` protects nothing"),
-                false => format!("route `{name}` admits no request"),
-            };
             warn(
                 key,
                 at,
-                &effect,
+                &format!("route `{name}` admits no request"),
                 "fill it in, or remove the key if it is not meant to restrict",
                 out,
             );
@@ -119,8 +114,7 @@ pub fn empty_condition(written: &RouteMatch, sources: &SourceFiles) -> Option<(&
 }
 
 /// Key and position of a path condition that is empty or has a blank variable, and so misses the paths that it was meant for.
-#[must_use]
-pub fn empty_path(written: &RouteMatch, sources: &SourceFiles) -> Option<(&'static str, Span)> {
+pub(super) fn empty_path(written: &RouteMatch, sources: &SourceFiles) -> Option<(&'static str, Span)> {
     written_empty_path(written).or_else(|| path_without_secret(written, sources))
 }
 

@@ -1,156 +1,189 @@
-//! W0646: a header that tells a service who the user is, and that a client can send itself through another route.
+//! Headers that tell a service who the user is, and the routes through which a client could send them itself.
 //!
-//! `allow` removes the client's own value only on its own route. The service cannot tell which route a request took, so it
-//! trusts the header on all of them.
+//! A service cannot tell which route a request took, so it trusts such a header on all of them. The proxy therefore removes the
+//! client's value on every route that shares a host, a cluster or an endpoint with one that fills the header.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
-use crate::diagnostic::{Diagnostic, Diagnostics, Span};
+use http::HeaderName;
+
+use super::services;
+use super::shadow::{hosts_overlap, is_on};
+use crate::partial::hash;
 use crate::policy::Policy;
 use crate::route::{HeaderEdits, Route};
-use crate::table::clip;
-use crate::{Document, advice, flow};
+use crate::{Config, Effective};
 
-/// A header that a route sets from a verified identity.
-#[derive(Clone, Copy)]
-struct IdentityHeader<'a> {
-    name: &'a str,
-    at: Span,
+/// A service verifies credentials itself, and the proxy has its own rules for the others.
+const NEVER_REMOVED: [&str; 6] = [
+    "authorization",
+    "cookie",
+    "forwarded",
+    "x-forwarded-for",
+    "x-forwarded-host",
+    "x-forwarded-proto",
+];
+
+/// The identity headers of a configuration, by their names as services read them.
+#[derive(Debug)]
+pub struct IdentityHeaders<'a> {
+    config: &'a Config,
+    trusted: BTreeMap<String, TrustedBy<'a>>,
 }
 
-pub(super) fn check(document: &Document, out: &mut Diagnostics) {
-    let config = &document.config;
-    let routes = || config.routes.iter().zip(&document.effective.policies);
-    let trusts_proxies = (config.listeners.iter()).any(|(_, listener)| listener.trusted_proxies.is_some());
-    let mut by_cluster: BTreeMap<&str, BTreeMap<String, IdentityHeader<'_>>> = BTreeMap::new();
-    for (route, policy) in routes() {
-        for header in identity_headers(policy) {
-            let key = as_services_read(header.name);
-            // A service verifies credentials itself, and only trusted proxies can send `x-forwarded-*`.
-            let is_safe = matches!(&*key, "authorization" | "cookie")
-                || (key.starts_with("x-forwarded-") && !trusts_proxies);
-            if !is_safe {
-                for cluster in clusters(route, policy) {
-                    by_cluster
-                        .entry(cluster)
-                        .or_default()
-                        .entry(key.clone())
-                        .or_insert(header);
-                }
-            }
+/// Where one header is taken to come from the proxy.
+#[derive(Debug, Default)]
+struct TrustedBy<'a> {
+    clusters: HashSet<&'a str>,
+    /// For the name of a listener, the hosts on it.
+    hosts: BTreeMap<&'a str, Hosts<'a>>,
+}
+
+#[derive(Debug, Default)]
+struct Hosts<'a> {
+    has_all: bool,
+    exact: BTreeSet<&'a str>,
+    wildcards: BTreeSet<&'a str>,
+}
+
+impl<'a> Hosts<'a> {
+    fn add(&mut self, route: &'a Route) {
+        self.has_all |= route.matches.host.is_none();
+        for host in route.matches.host.iter().flat_map(|hosts| hosts.iter()) {
+            let set = if host.0.contains('*') {
+                &mut self.wildcards
+            } else {
+                &mut self.exact
+            };
+            set.insert(&host.0);
         }
     }
-    for (index, (route, policy)) in routes().enumerate() {
-        let mut forgeable: BTreeMap<&str, (IdentityHeader<'_>, &str)> = BTreeMap::new();
-        for cluster in clusters(route, policy) {
-            for (key, header) in by_cluster.get(cluster).into_iter().flatten() {
-                if !is_replaced(route, policy, cluster, key) {
-                    forgeable.entry(key).or_insert((*header, cluster));
-                }
-            }
-        }
-        let Some((first, cluster)) = forgeable.values().next() else {
-            continue;
+
+    fn are_shared_with(&self, route: &Route) -> bool {
+        let has = |host: &str| {
+            let exact = host.contains('*').then_some(&self.exact).into_iter().flatten();
+            self.exact.contains(host) || exact.chain(&self.wildcards).any(|own| hosts_overlap(own, host))
         };
-        let names: Vec<String> = (forgeable.values())
-            .map(|(header, _)| header.name.to_ascii_lowercase())
-            .collect();
-        let message = format!(
-            "clients can forge `{}` through route `{}`",
-            names.join("`, `"),
-            config.route_name(index)
-        );
-        let list = Vec::from_iter(names.iter().map(|name| flow::scalar(name))).join(", ");
-        let label = format!("this route passes the client's own value on to cluster `{cluster}`");
-        let warning = Diagnostic::warning("W0646", message)
-            .at(clip(out, route.span), label)
-            .also(
-                first.at,
-                "another route to that cluster sets it after authentication",
-            )
-            .help(advice!(
-                "add " Add("request_headers: {{ remove: [{list}] }}")
-                " to this route, or to `defaults.route` so that later routes have it too"
-            ));
-        out.push(warning);
+        self.has_all
+            || (route.matches.host.as_ref()).is_none_or(|hosts| hosts.iter().any(|host| has(&host.0)))
     }
 }
 
-/// The headers that `allow` sets, and those that `request_headers` fills from them or from the verified user.
-fn identity_headers(policy: &Policy) -> Vec<IdentityHeader<'_>> {
-    let mut all = set_by_allow(policy);
-    if policy.allow.0.is_empty() {
-        return all;
-    }
-    let mut fields: Vec<String> = (all.iter())
-        .map(|header| format!("{{header:{}}}", header.name.to_ascii_lowercase()))
-        .collect();
-    fields.push("{user}".to_owned());
-    let set = request_edits(policy).and_then(|edits| edits.set.as_ref());
-    for (name, value) in set.iter().flat_map(|map| map.iter()) {
-        let value = value.to_ascii_lowercase();
-        if fields.iter().any(|field| value.contains(field)) {
-            all.push(IdentityHeader {
-                name: name.as_str(),
-                at: name.span,
-            });
+impl<'a> IdentityHeaders<'a> {
+    /// Finds the headers that routes fill from a verified identity.
+    #[must_use]
+    pub fn of(config: &'a Config, effective: &'a Effective) -> Self {
+        let mut trusted: BTreeMap<String, TrustedBy<'a>> = BTreeMap::new();
+        for (route, policy) in config.routes.iter().zip(&effective.policies) {
+            for name in filled(route, policy) {
+                let by = trusted.entry(name).or_default();
+                by.clusters.extend(clusters(route, policy));
+                for (name, _) in config
+                    .listeners
+                    .iter()
+                    .filter(|(name, own)| is_on(route, name, own))
+                {
+                    by.hosts.entry(name).or_default().add(route);
+                }
+            }
         }
+        let mut by_mark: BTreeMap<u64, Vec<&str>> = BTreeMap::new();
+        for (name, cluster) in effective.clusters.iter().filter(|_| !trusted.is_empty()) {
+            services::marks(name, cluster).for_each(|mark| by_mark.entry(mark).or_default().push(name));
+        }
+        for by in trusted.values_mut() {
+            let marks = services::marks_of(by.clusters.iter().copied(), config, effective);
+            by.clusters
+                .extend(marks.iter().filter_map(|mark| by_mark.get(mark)).flatten());
+        }
+        Self { config, trusted }
     }
-    all
+
+    /// The headers to remove from the requests of a route. One that the route sets is left to that setting.
+    #[must_use]
+    pub fn forgeable_on(&self, route: &Route, policy: &Policy) -> Box<[HeaderName]> {
+        let set = || {
+            own_edits(policy)
+                .into_iter()
+                .flat_map(|edits| edits.set.iter().flat_map(|map| map.iter()))
+        };
+        self.names(|name, by| {
+            let shares_host = |(listener, hosts): (&&str, &Hosts<'_>)| {
+                (self.config.listeners.get(listener)).is_some_and(|own| is_on(route, listener, own))
+                    && hosts.are_shared_with(route)
+            };
+            (clusters(route, policy).any(|cluster| by.clusters.contains(cluster))
+                || by.hosts.iter().any(shares_host))
+                && !set().any(|(own, _)| as_services_read(own) == name)
+        })
+    }
+
+    /// The same for the captured requests that match no route of a listener.
+    #[must_use]
+    pub fn forgeable_without_route(&self, listener: &str) -> Box<[HeaderName]> {
+        self.names(|_, by| by.hosts.contains_key(listener))
+    }
+
+    fn names(&self, is_wanted: impl Fn(&str, &TrustedBy<'_>) -> bool) -> Box<[HeaderName]> {
+        let wanted = self.trusted.iter().filter(|(name, by)| is_wanted(name, by));
+        wanted.filter_map(|(name, _)| name.parse().ok()).collect()
+    }
 }
 
-fn set_by_allow(policy: &Policy) -> Vec<IdentityHeader<'_>> {
+/// Hash of all that the routes with identity headers mean for the other routes.
+pub(crate) fn hash_of_identity_routes(config: &Config, effective: &Effective) -> u64 {
+    let each = config
+        .routes
+        .iter()
+        .zip(&effective.policies)
+        .filter_map(|(route, policy)| {
+            let names = Some(filled(route, policy)).filter(|names| !names.is_empty())?;
+            let marks = BTreeSet::from_iter(services::marks_of(clusters(route, policy), config, effective));
+            Some(hash((names, &route.listeners, &route.matches.host, marks)))
+        });
+    hash(each.collect::<BTreeSet<u64>>())
+}
+
+/// The headers that `allow` sets, and those that `request_headers` fills from them, from the verified user or from a certificate.
+pub(crate) fn filled(route: &Route, policy: &Policy) -> BTreeSet<String> {
     let tokens = (policy.allow.0.iter()).filter_map(|entry| entry.jwt.as_ref()?.headers.as_ref());
-    let claims = tokens
-        .flat_map(|map| map.iter())
-        .map(|(name, _)| (name.as_str(), name.span));
+    let claims = tokens.flat_map(|map| map.iter()).map(|(name, _)| name.as_str());
     let copied = policy.allow.logins().flat_map(|login| login.copy.iter());
-    let all = claims.chain(copied.map(|name| (name.value.as_str(), name.span)));
-    all.map(|(name, at)| IdentityHeader { name, at }).collect()
+    let of_allow: Vec<&str> = claims.chain(copied.map(|name| name.value.as_str())).collect();
+    let is_verified = |value: &str| {
+        let value = value.to_ascii_lowercase();
+        value.contains("{tls_peer}")
+            || value.contains("{tls_client_")
+            || (value.contains("{user}") && !policy.allow.0.is_empty())
+            || (of_allow.iter())
+                .any(|name| value.contains(&format!("{{header:{}}}", name.to_ascii_lowercase())))
+    };
+    let shares = route.weighted_clusters.iter().flat_map(|map| map.iter());
+    let of_shares = shares.filter_map(|(_, share)| share.request_headers.as_ref()?.value.as_deref());
+    let edits = own_edits(policy).into_iter().chain(of_shares);
+    let values = edits
+        .flat_map(|edits| edits.set.iter().chain(&edits.add))
+        .flat_map(|map| map.iter());
+    let of_edits = values
+        .filter(|(_, value)| is_verified(value))
+        .map(|(name, _)| name.as_str());
+    let all = of_allow.iter().copied().chain(of_edits).map(as_services_read);
+    all.filter(|name| !NEVER_REMOVED.contains(&name.as_str()))
+        .collect()
 }
 
-/// The clusters that can get the requests of a route.
+/// The clusters that can get the requests of a route, or copies of them.
 fn clusters<'a>(route: &'a Route, policy: &'a Policy) -> impl Iterator<Item = &'a str> {
     let fallback = (policy.fallback.value.as_ref()).and_then(|fallback| fallback.cluster.as_ref());
-    let forwards = route.cluster_names().next().is_some();
-    let all = route.cluster_names().chain(fallback.filter(|_| forwards));
-    all.map(|name| name.as_str())
+    let others = route.mirrors().map(|mirror| &mirror.cluster).chain(fallback);
+    services::clusters(route).chain(others.map(|name| name.as_str()))
 }
 
-fn request_edits(policy: &Policy) -> Option<&HeaderEdits> {
+fn own_edits(policy: &Policy) -> Option<&HeaderEdits> {
     policy.request_headers.as_ref()?.value.as_deref()
-}
-
-/// True if the client's own value of a header does not reach `cluster` through this route.
-fn is_replaced(route: &Route, policy: &Policy, cluster: &str, key: &str) -> bool {
-    let shares = route.weighted_clusters.iter().flat_map(|map| map.iter());
-    let of_share = shares
-        .filter(|(name, _)| name.as_str() == cluster)
-        .filter_map(|(_, share)| share.request_headers.as_ref()?.value.as_deref());
-    let replaces = |edits: &HeaderEdits| {
-        let mut removed = edits.remove.iter().flat_map(|names| names.iter());
-        let mut set = edits.set.iter().flat_map(|map| map.iter());
-        removed.any(|name| fits(&as_services_read(name.value.as_str()), key))
-            || set.any(|(name, _)| as_services_read(name) == key)
-    };
-    (set_by_allow(policy).iter()).any(|header| as_services_read(header.name) == key)
-        || request_edits(policy).into_iter().chain(of_share).any(replaces)
 }
 
 /// Services may ignore the case and the punctuation of a name, and so does the proxy when it removes a header.
 fn as_services_read(name: &str) -> String {
-    (name.to_ascii_lowercase()).replace(|c: char| !c.is_ascii_alphanumeric() && c != '*', "-")
-}
-
-/// True if a name matches an entry of `remove`, in which `*` stands for any text.
-fn fits(pattern: &str, name: &str) -> bool {
-    let Some((start, rest)) = pattern.split_once('*') else {
-        return pattern == name;
-    };
-    let (middle, end) = rest.rsplit_once('*').unwrap_or(("", rest));
-    let between = name.strip_prefix(start).and_then(|name| name.strip_suffix(end));
-    between.is_some_and(|between| {
-        let mut parts = middle.split('*');
-        (parts.try_fold(between, |left, part| Some(left.split_once(part)?.1))).is_some()
-    })
+    (name.to_ascii_lowercase()).replace(|c: char| !c.is_ascii_alphanumeric(), "-")
 }

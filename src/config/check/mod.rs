@@ -7,6 +7,7 @@
 
 mod acme;
 mod agreement;
+mod bypass;
 mod caller_rules;
 mod candidates;
 mod capture;
@@ -17,14 +18,18 @@ mod edge;
 mod egress;
 mod elections;
 mod empty;
+mod flaws;
 mod fleet;
 mod forged_identity;
+mod gaps;
 mod headers;
 mod identity;
 mod kubernetes;
+mod listener_guards;
 mod listeners;
 mod logins;
 mod mesh;
+mod open_restrictions;
 mod postgres;
 mod promises;
 mod raft;
@@ -32,6 +37,7 @@ mod replicate;
 mod restrictions;
 mod routes;
 mod rule_order;
+mod services;
 mod shadow;
 mod sni;
 mod surprises;
@@ -40,11 +46,15 @@ mod transactions;
 
 pub use agreement::same_registries;
 pub use empty::empty_condition;
-pub use empty::empty_path;
+pub use flaws::Meant;
+pub use forged_identity::IdentityHeaders;
+pub(crate) use forged_identity::{filled as identity_headers, hash_of_identity_routes};
+pub use gaps::{Gap, Rules, gaps, read_conditions};
 pub use identity::{is_workload, misspelled_workloads};
 pub use kubernetes::is_label;
 pub use mesh::is_plain_text_pattern;
 pub use rule_order::RuleOrder;
+pub use services::mark_of_address;
 pub use shadow::EVERYTHING;
 pub use surprises::surprises;
 pub use surprises::{captures, written_group};
@@ -79,11 +89,18 @@ pub fn all(config: &Config, effective: &Effective, written: &[std::rc::Rc<str>],
     headers::check(config, out);
     edge::check(config, effective, out);
     identity::check(config, effective, out);
-    empty::check(config, out);
     transactions::check(config, effective, written, out);
+    listener_guards::check(config, effective, out);
+    open_restrictions::check(config, effective, out);
+    empty::check(config, out);
     shadow::check(config, out);
-    rule_order::check(config, out);
     unused(config, out);
+}
+
+/// True if it takes all routes to tell whether each restriction holds.
+pub(crate) fn needs_all_routes(config: &Config, effective: &Effective) -> bool {
+    listener_guards::depend_on_other_routes(config)
+        || open_restrictions::depend_on_later_routes(config, effective)
 }
 
 /// Alternatives of which exactly one must be written: two are E0205, none is E0206 (if `whole` is given).

@@ -1,16 +1,18 @@
-//! W0645: a restriction whose condition does not match what its author seems to mean.
-//!
-//! A mistake in the condition of an ordinary route shows at once, because the requests do not arrive. The same mistake in a
-//! restriction shows nowhere: the requests take a later, open route. So what is a hint elsewhere is a warning here.
+//! What makes a route a restriction, and when another route asks less of a request.
 
-use regex_syntax::hir::{Hir, HirKind};
+use std::hash::Hash;
 
-use crate::diagnostic::{Diagnostic, Diagnostics, Span};
-use crate::policy::Policy;
+use bellwether_core::spiffe;
+
+use super::flaws;
+use crate::Config;
+use crate::diagnostic::{Diagnostic, Diagnostics};
+use crate::edge::AllowEntry;
+use crate::partial::hash;
+use crate::policy::{Mode, Policy, RateLimit};
 use crate::route::{Route, RouteMatch};
-use crate::{Config, jobs};
-
-const CODE: &str = "W0645";
+use crate::search_regex::SearchRegex;
+use crate::units::AddressItem;
 
 /// What a `match` is for.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -20,16 +22,9 @@ pub(super) enum Purpose {
 }
 
 impl Purpose {
-    /// A restriction that is inherited from `defaults` does not count, because the later routes have it too.
     pub(super) fn of_route(config: &Config, route: &Route, policy: &Policy) -> Self {
-        let mut defaults = config.defaults.route.iter();
-        let has_allow =
-            !policy.allow.0.is_empty() && !defaults.any(|defaults| defaults.allow.span == policy.allow.span);
-        let mut defaults = config.defaults.route.iter();
-        let has_rate_limit = policy.rate_limit.value.is_some()
-            && !defaults.any(|defaults| defaults.rate_limit.span == policy.rate_limit.span);
-        let refuses = (route.direct_response.iter()).any(|response| response.status.value >= 400);
-        match has_allow || has_rate_limit || refuses {
+        let has_error = (route.direct_response.iter()).any(|response| response.status.value >= 400);
+        match has_error || has_own_allow(config, policy) || own_rate_limits(config, policy).next().is_some() {
             true => Self::Restriction,
             false => Self::Routing,
         }
@@ -39,149 +34,123 @@ impl Purpose {
     pub(super) fn diagnostic(self, hint: &'static str, message: String) -> Diagnostic {
         match self {
             Self::Routing => Diagnostic::notice(hint, message),
-            Self::Restriction => warning(&message),
-        }
-    }
-
-    pub(super) const fn noun(self) -> &'static str {
-        match self {
-            Self::Routing => "hint",
-            Self::Restriction => "warning",
-        }
-    }
-}
-
-fn warning(message: &str) -> Diagnostic {
-    Diagnostic::warning(CODE, format!("{message}, so the restriction misses requests"))
-}
-
-/// Reports the mistakes that are only worth mentioning in a restriction.
-pub(super) fn check(matched: &RouteMatch, purpose: Purpose, out: &mut Diagnostics) {
-    if purpose == Purpose::Routing {
-        return;
-    }
-    let mut warn = |message: String, at: Span, label: &'static str, help: &'static str| {
-        out.push(warning(&message).at(at, label).help(help));
-    };
-    let paths = [(&matched.path, false), (&matched.path_prefix, true)];
-    for (paths, is_prefix) in paths {
-        // The patterns that `path_pattern` knows are reported together with their translation.
-        let unreported = paths.iter().flat_map(|paths| paths.iter());
-        for path in unreported.filter(|path| jobs::path_pattern(&path.0).is_none()) {
-            let (message, help) = if is_list(&path.0) {
-                (
-                    "is a single path",
-                    "write several paths as a list, such as `[/admin, /internal]`",
-                )
-            } else if has_placeholder(&path.0) {
-                (
-                    "is not a pattern here",
-                    "use `path_regex`, where `[^/]+` stands for one segment",
-                )
-            } else if is_prefix && ends_within_name(&path.0) {
-                (
-                    "matches only whole segments",
-                    "to match the beginning of a name, use a `path_regex` that ends with `.*`",
-                )
-            } else {
-                continue;
-            };
-            warn(
-                format!("`{}` {message}", path.0),
-                path.span,
-                "no ordinary path matches this",
-                help,
-            );
-        }
-    }
-    if let Some(regex) = &matched.path_regex {
-        if is_glob(&regex.0) {
-            warn(
-                format!("`{}` is a regex, not a wildcard pattern", regex.0),
-                regex.span,
-                "`*` only repeats the character before it",
-                "write `.*` for any text, `[^/]+` for one segment, or `{0,}` if you do mean the repetition",
-            );
-        } else if regex.0.split('/').any(is_parameter) {
-            warn(
-                format!("`{}` has no parameters here", regex.0),
-                regex.span,
-                "a name after a colon matches only itself",
-                "write `[^/]+` for one segment, or `[:]` for a literal colon",
-            );
-        }
-    }
-    for method in matched.method.iter().flat_map(|methods| methods.iter()) {
-        let name = method.value.as_str();
-        if matches!(name, "ANY" | "ALL") || name.contains(['*', '|']) {
-            warn(
-                format!("`{name}` is the name of a single method here"),
-                method.span,
-                "clients do not send this method",
-                "remove `method` to match every method, or write a list such as `[POST, PUT]`",
-            );
-        }
-    }
-    let calls = matched.grpc.iter().flat_map(|grpc| {
-        let methods = grpc.method.iter().flat_map(|methods| methods.iter());
-        methods.chain([&grpc.service])
-    });
-    for name in calls.filter(|name| name.contains(['*', '|', ','])) {
-        warn(
-            format!("`{}` is not a pattern here", name.value),
-            name.span,
-            "gRPC names are compared literally",
-            "leave out `method` to match every call of a service, or use `path_regex`",
-        );
-    }
-}
-
-/// True for a prefix such as `/wp-`. A segment that is only `-` or `_` is a whole name, as in Prometheus's `/-/reload`.
-fn ends_within_name(prefix: &str) -> bool {
-    (prefix.strip_suffix(['-', '_', '.'])).is_some_and(|start| start.ends_with(char::is_alphanumeric))
-}
-
-/// True for several paths in one text, such as `/admin,/internal`.
-fn is_list(path: &str) -> bool {
-    path.match_indices([',', '|', ' '])
-        .any(|(at, _)| path[at + 1..].starts_with('/'))
-}
-
-/// True for the placeholders of Django, Flask and Next.js, and for groups and alternatives of regexes and shells.
-fn has_placeholder(path: &str) -> bool {
-    let encloses = |open: char, close: char| {
-        path.split_once(open)
-            .is_some_and(|(_, rest)| rest.contains(close))
-    };
-    path.contains(['|', '^'])
-        || path.contains("(.:")
-        || encloses('<', '>')
-        || encloses('[', ']')
-        || encloses('{', '}')
-}
-
-fn is_parameter(segment: &str) -> bool {
-    (segment.strip_prefix(':'))
-        .is_some_and(|name| name.starts_with(|first: char| first.is_ascii_alphabetic()))
-}
-
-/// True for a regex in which `*` follows a slash or a letter, as in `/admin/*`.
-fn is_glob(regex: &str) -> bool {
-    fn repeats_one_character(hir: &Hir) -> bool {
-        match hir.kind() {
-            HirKind::Repetition(repeated) if repeated.min == 0 && repeated.max.is_none() => {
-                matches!(repeated.sub.kind(), HirKind::Literal(text) if matches!(*text.0, [b'/' | b'a'..=b'z' | b'A'..=b'Z']))
-                    || repeats_one_character(&repeated.sub)
+            Self::Restriction => {
+                Diagnostic::warning("W0645", format!("{message}, so the restriction misses requests"))
             }
-            kind => kind.subs().iter().any(repeats_one_character),
         }
     }
-    // Without this flag, a letter stays a literal instead of becoming a class.
-    let regex = regex.trim_start_matches("(?i)");
-    let mut parser = regex_syntax::ParserBuilder::new()
-        .unicode(false)
-        .utf8(false)
-        .build();
-    // `/admin/*$` is the usual way to accept trailing slashes.
-    !regex.ends_with("/*$") && parser.parse(regex).is_ok_and(|hir| repeats_one_character(&hir))
+
+    pub(super) const fn to_silence(self) -> &'static str {
+        match self {
+            Self::Routing => " to silence this hint",
+            Self::Restriction => "",
+        }
+    }
+}
+
+/// Adds the hints or warnings for the flaws of a route or rule that leaves no gap.
+pub(super) fn check(matched: &RouteMatch, purpose: Purpose, out: &mut Diagnostics) {
+    let found = flaws::of(matched, purpose, &out.sources);
+    // One warning is enough for a regex that is already known to match no path.
+    let has_warning = |at, out: &Diagnostics| {
+        out.iter()
+            .any(|known| known.code == "W0641" && known.span() == at)
+    };
+    let values = matched
+        .headers
+        .iter()
+        .chain(&matched.query)
+        .flat_map(|map| map.iter());
+    let values = values.filter_map(|(_, condition)| Some((condition.regex.as_ref()?, "value")));
+    for (written, noun) in matched.path_regex.iter().map(|path| (path, "path")).chain(values) {
+        let is_flawed = found.iter().any(|flaw| flaw.diagnostic.span() == written.span);
+        let regex = SearchRegex::parse(&written.0).filter(|_| purpose == Purpose::Restriction);
+        // `/teams/[0-9]+/keys` is most likely meant as it is, so it must not fail `--strict`.
+        if let Some(regex) =
+            regex.filter(|regex| regex.is_bare() && (!is_flawed || has_warning(written.span, out)))
+        {
+            out.push(flaws::written_for_search(written, &regex, noun, Purpose::Routing));
+        }
+    }
+    for flaw in found {
+        if purpose == Purpose::Routing || !has_warning(flaw.diagnostic.span(), out) {
+            out.push(flaw.diagnostic);
+        }
+    }
+}
+
+/// True if the route tells clients that they may not have something. A 5xx says that nobody can, which cannot go unnoticed.
+pub(super) fn refuses(route: &Route) -> bool {
+    (route.direct_response.iter()).any(|response| (400..500).contains(&response.status.value))
+}
+
+/// True if the route passes requests on, or serves files.
+pub(super) const fn serves(route: &Route) -> bool {
+    route.redirect.is_none() && route.direct_response.is_none()
+}
+
+/// True if the route is there to keep requests out.
+pub(super) fn restricts(config: &Config, route: &Route, policy: &Policy) -> bool {
+    refuses(route)
+        || (serves(route)
+            && (has_own_allow(config, policy) || own_rate_limits(config, policy).next().is_some()))
+}
+
+/// A restriction that is inherited from `defaults` does not count, because the other routes have it too.
+pub(super) fn has_own_allow(config: &Config, policy: &Policy) -> bool {
+    let mut defaults = config.defaults.route.iter();
+    !policy.allow.0.is_empty() && !defaults.any(|defaults| defaults.allow.span == policy.allow.span)
+}
+
+fn own_rate_limits<'a>(config: &Config, policy: &'a Policy) -> impl Iterator<Item = &'a RateLimit> + use<'a> {
+    let mut defaults = config.defaults.route.iter();
+    let is_own = !defaults.any(|defaults| defaults.rate_limit.span == policy.rate_limit.span);
+    enforced(policy).filter(move |_| is_own)
+}
+
+fn enforced(policy: &Policy) -> impl Iterator<Item = &RateLimit> {
+    let all = policy.rate_limit.value.iter().flat_map(|limits| limits.iter());
+    all.map(|limit| &limit.value)
+        .filter(|limit| limit.mode.value == Mode::Enforce)
+}
+
+/// True if `taker` admits a request that the own `allow` or rate limits of `restriction` are there to keep out.
+pub(super) fn asks_less(config: &Config, taker: &Policy, restriction: &Policy) -> bool {
+    let is_as_tight = |limit: &RateLimit| {
+        enforced(taker).any(|other| {
+            let (rate, other_rate) = (limit.rate.value, other.rate.value);
+            is_same(&other.key, &limit.key) && rate.per * other_rate.count <= other_rate.per * rate.count
+        })
+    };
+    (has_own_allow(config, restriction) && admits_more(taker, restriction))
+        || !own_rate_limits(config, restriction).all(is_as_tight)
+}
+
+pub(super) fn admits_more(taker: &Policy, restriction: &Policy) -> bool {
+    let (wide, narrow) = (&taker.allow.0, &restriction.allow.0);
+    wide.is_empty()
+        || !wide
+            .iter()
+            .all(|entry| narrow.iter().any(|other| implies(entry, other)))
+}
+
+/// True if every client that meets `entry` also meets `other`.
+fn implies(entry: &AllowEntry, other: &AllowEntry) -> bool {
+    let is_within = |wide: &AddressItem, narrow: &AddressItem| match (wide, narrow) {
+        (AddressItem::Block(wide), AddressItem::Block(narrow)) => wide.contains(narrow),
+        _ => wide == narrow,
+    };
+    super::shadow::subset(other.client_ip.as_ref(), entry.client_ip.as_ref(), is_within)
+        && super::shadow::subset(other.peers.as_ref(), entry.peers.as_ref(), |wide, narrow| {
+            spiffe::matches(wide, narrow, b'/')
+        })
+        && (other.users.as_ref())
+            .is_none_or(|users| entry.users.as_ref().is_some_and(|own| own.path == users.path))
+        && (other.jwt.is_none() || is_same(&other.jwt, &entry.jwt))
+        && (other.forward_auth.is_none() || is_same(&other.forward_auth, &entry.forward_auth))
+}
+
+/// Compares settings without their positions, which `==` would include.
+fn is_same<T: Hash>(one: &T, other: &T) -> bool {
+    hash(one) == hash(other)
 }

@@ -9,7 +9,7 @@ use bellwether_core::spiffe;
 
 use super::super::Config;
 use super::super::diagnostic::{Diagnostic, Diagnostics};
-use super::super::listener::Direction;
+use super::super::listener::{Direction, Listener};
 use super::super::route::{Route, RouteMatch, ValueMatch};
 use super::super::table::{Many, Map, Sp, clip};
 use super::super::units::AddressItem;
@@ -17,7 +17,7 @@ use super::candidates::{EarlierRoutes, matches_every_path};
 
 /// Number of routes above which the check is skipped, because routes that differ only in a condition without an index
 /// are compared each with each.
-const MAX_ROUTES: usize = 5_000;
+pub(super) const MAX_ROUTES: usize = 5_000;
 /// Number of pairs of items above which two lists are only compared for equality.
 const MAX_PAIRS: usize = 1_000_000;
 
@@ -137,15 +137,19 @@ pub static EVERYTHING: RouteMatch = RouteMatch {
 };
 
 /// True if every proxy that has `late` has `early` too.
-fn covers_workloads(early: &Route, late: &Route) -> bool {
+pub(super) fn covers_workloads(early: &Route, late: &Route) -> bool {
     subset(early.workloads.as_ref(), late.workloads.as_ref(), |a, b| {
         spiffe::matches(a, b, b'/')
     })
 }
 
 /// True if `early` matches every request that `late` matches.
-fn covers(early: &RouteMatch, late: &RouteMatch) -> bool {
-    targets(early, late)
+pub(super) fn covers(early: &RouteMatch, late: &RouteMatch) -> bool {
+    path(early, late) && covers_but_for_path(early, late)
+}
+
+pub(super) fn covers_but_for_path(early: &RouteMatch, late: &RouteMatch) -> bool {
+    calls(early, late)
         && subset(early.host.as_ref(), late.host.as_ref(), |a, b| host(&a.0, &b.0))
         && (early.scheme.as_ref()).is_none_or(|scheme| late.scheme.as_deref() == Some(&scheme.value))
         && methods(early, late)
@@ -177,19 +181,54 @@ pub(super) fn ports(early: &RouteMatch, late: &RouteMatch) -> bool {
 
 /// True if `early` has all paths and gRPC calls of `late`.
 pub(super) fn targets(early: &RouteMatch, late: &RouteMatch) -> bool {
-    path(early, late)
-        && match (&early.grpc, &late.grpc) {
-            (None, _) => true,
-            (Some(a), Some(b)) => {
-                a.service.value == b.service.value
-                    && subset(a.method.as_ref(), b.method.as_ref(), |a, b| a == b)
-            }
-            (Some(_), None) => false,
+    path(early, late) && calls(early, late)
+}
+
+fn calls(early: &RouteMatch, late: &RouteMatch) -> bool {
+    match (&early.grpc, &late.grpc) {
+        (None, _) => true,
+        (Some(a), Some(b)) => {
+            a.service.value == b.service.value && subset(a.method.as_ref(), b.method.as_ref(), |a, b| a == b)
         }
+        (Some(_), None) => false,
+    }
+}
+
+/// False if the host, method, port or scheme rules out that a request meets both conditions.
+pub(super) fn overlap_but_for_path(one: &RouteMatch, other: &RouteMatch) -> bool {
+    fn meet<T>(
+        one: Option<&Sp<Many<T>>>,
+        other: Option<&Sp<Many<T>>>,
+        test: impl Fn(&T, &T) -> bool,
+    ) -> bool {
+        (one.zip(other))
+            .is_none_or(|(one, other)| one.iter().any(|a| other.iter().any(|b| test(&a.value, &b.value))))
+    }
+    meet(one.host.as_ref(), other.host.as_ref(), |a, b| {
+        hosts_overlap(&a.0, &b.0)
+    }) && meet(one.method.as_ref(), other.method.as_ref(), |a, b| a == b)
+        && meet(one.port.as_ref(), other.port.as_ref(), |a, b| a == b)
+        && (one.scheme.as_ref().zip(other.scheme.as_ref())).is_none_or(|(a, b)| a.value == b.value)
+}
+
+pub(super) fn hosts_overlap(one: &str, other: &str) -> bool {
+    // `shop.*` stands for any further labels.
+    let begins = |open: &str, name: &str| {
+        (open.strip_suffix('*')).is_some_and(|start| name.starts_with(start) || name.starts_with('*'))
+    };
+    host(one, other) || host(other, one) || begins(one, other) || begins(other, one)
+}
+
+/// True if the route belongs to this listener.
+pub(super) fn is_on(route: &Route, name: &str, listener: &Listener) -> bool {
+    match &route.listeners {
+        Some(names) => names.iter().any(|own| own.value == name),
+        None => listener.direction.value == Direction::Inbound && listener.serves_http(),
+    }
 }
 
 /// A missing condition covers everything; otherwise each value of the later route must be within one of the earlier.
-fn subset<T: PartialEq>(
+pub(super) fn subset<T: PartialEq>(
     early: Option<&Sp<Many<T>>>,
     late: Option<&Sp<Many<T>>>,
     within: impl Fn(&T, &T) -> bool,
@@ -207,7 +246,7 @@ fn subset<T: PartialEq>(
     }
 }
 
-fn host(early: &str, late: &str) -> bool {
+pub(super) fn host(early: &str, late: &str) -> bool {
     if early == late {
         return true;
     }
@@ -218,7 +257,7 @@ fn host(early: &str, late: &str) -> bool {
     late.strip_suffix(suffix).is_some_and(|label| !label.is_empty())
 }
 
-fn path(early: &RouteMatch, late: &RouteMatch) -> bool {
+pub(super) fn path(early: &RouteMatch, late: &RouteMatch) -> bool {
     if let Some(regex) = &early.path_regex {
         return matches_every_path(&regex.0)
             || late
@@ -248,7 +287,7 @@ fn path(early: &RouteMatch, late: &RouteMatch) -> bool {
 }
 
 /// True if the path is the prefix or continues it with a whole segment: `/api` covers `/api` and `/api/x`, not `/apix`.
-fn is_under(prefix: &str, path: &str) -> bool {
+pub(super) fn is_under(prefix: &str, path: &str) -> bool {
     let prefix = prefix.strip_suffix('/').unwrap_or(prefix);
     path.strip_prefix(prefix)
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))

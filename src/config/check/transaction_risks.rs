@@ -52,7 +52,10 @@ fn methods(route: &Route, key: Span, out: &mut Diagnostics) {
                     at,
                     "crawlers, link previews and CORS preflights send such requests",
                 )
-                .help(advice!("write " Set("method: POST") " in `match`")),
+                .help(match route.matches.is_written() {
+                    true => advice!("write " Set("method: POST") " in `match`"),
+                    false => advice!("add " Add("match: {{ method: POST }}") " to the route"),
+                }),
         );
     }
 }

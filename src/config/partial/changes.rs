@@ -53,7 +53,10 @@ impl Baseline {
         layout.number();
         recording.layout = Some(layout);
         let document = recording.lower(root, out).ok()?;
-        (document.recording.layout.as_ref()?.rest_values == before.rest_values).then_some(document)
+        // Whether an empty restriction leaves a gap depends on all routes below it.
+        let is_complete = !document.diagnostics.iter().any(|found| found.code == "W0631");
+        (is_complete && document.recording.layout.as_ref()?.rest_values == before.rest_values)
+            .then_some(document)
     }
 
     /// Marks the unchanged items that must be read too. `groups` are those that other sections need.

@@ -243,7 +243,7 @@ impl Layout {
         for item in self.items.iter_mut().filter(|item| item.kept.is_none()) {
             item.links = Arc::new(links.next()?);
         }
-        self.rest_values = links::hash_of_rest(config);
+        self.rest_values = links::hash_of_rest(config, effective);
         Some(self)
     }
 

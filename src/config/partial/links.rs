@@ -4,7 +4,7 @@ use super::layout::hash;
 use crate::listener::Direction;
 use crate::policy::Policy;
 use crate::route::Route;
-use crate::{Config, Effective, Sp};
+use crate::{Config, Effective, Sp, check};
 
 /// Ties of one route or cluster.
 #[derive(Debug, Default)]
@@ -17,6 +17,7 @@ pub(super) struct Links {
     hosts: Box<[u64]>,
     /// Its paths or prefixes, without a last slash; none if it has a regex or takes all.
     paths: Box<[Box<str>]>,
+    has_regex: bool,
     /// Entry of `policies` that a route names.
     pub(super) policy: Option<u64>,
     pub(super) is_always_read: bool,
@@ -27,7 +28,9 @@ impl Links {
     pub(super) fn may_cover(&self, late: &Self) -> bool {
         let is_start = |start: &str| late.paths.iter().any(|path| path.starts_with(start));
         (self.hosts.is_empty() || self.hosts.iter().any(|host| late.hosts.contains(host)))
-            && (self.paths.is_empty() || self.paths.iter().any(|path| path.is_empty() || is_start(path)))
+            && (self.paths.is_empty()
+                || late.has_regex
+                || self.paths.iter().any(|path| path.is_empty() || is_start(path)))
     }
 }
 
@@ -62,6 +65,7 @@ fn is_divisible(config: &Config, effective: &Effective) -> bool {
         && (config.routes.iter())
             .all(|route| route.name.is_some() && route.workloads.is_none() && route.transaction.is_none())
         && (effective.clusters.iter()).all(|(_, cluster)| cluster.replicate.value.is_none())
+        && !check::needs_all_routes(config, effective)
 }
 
 fn of_route(route: &Route, policy: &Policy) -> Links {
@@ -81,10 +85,12 @@ fn of_route(route: &Route, policy: &Policy) -> Links {
         paths: (paths.flat_map(|paths| paths.iter()))
             .map(|path| path.0.trim_end_matches('/').into())
             .collect(),
+        has_regex: route.matches.path_regex.is_some(),
         policy: route.policy_name.as_ref().map(|name| hash(name.as_str())),
-        // These add routes and certificates to the snapshot.
+        // These add routes and certificates to the snapshot, or make other routes remove a header.
         is_always_read: (policy.allow.0.iter())
-            .any(|entry| entry.jwt.is_some() || entry.forward_auth.is_some()),
+            .any(|entry| entry.jwt.is_some() || entry.forward_auth.is_some())
+            || !check::identity_headers(route, policy).is_empty(),
     }
 }
 
@@ -103,8 +109,15 @@ pub(super) fn of_rest(config: &Config) -> impl Iterator<Item = u64> {
     config.tcp_clusters().chain(of_policies).map(cluster_group)
 }
 
-/// Hash of the values of other sections on which routes and clusters depend.
-pub(super) fn hash_of_rest(config: &Config) -> u64 {
+/// Hash of the values of other sections on which routes and clusters depend, and of the identity headers.
+pub(super) fn hash_of_rest(config: &Config, effective: &Effective) -> u64 {
     let inherited = (&config.profile, &config.policies, &config.defaults);
-    hash((inherited, &config.listeners, &config.runtime, &config.identity))
+    let headers = check::hash_of_identity_routes(config, effective);
+    hash((
+        inherited,
+        &config.listeners,
+        &config.runtime,
+        &config.identity,
+        headers,
+    ))
 }

@@ -99,9 +99,6 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// The cause of a route whose path condition is empty.
-    pub const EMPTY_PATH: &'static str = "empty_path";
-
     /// The cause of a failure drill.
     pub const DRILL: &'static str = "drill";
 
@@ -141,7 +138,6 @@ impl Finding {
         match self.cause {
             super::harm::LEVEL_LOWERED | super::harm::CACHE_STALE => "users may get old data",
             Self::DRILL => "this is a simulation",
-            Self::EMPTY_PATH => "a path may be open to everyone",
             _ => self.impact.words(),
         }
     }

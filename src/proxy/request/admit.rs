@@ -42,7 +42,7 @@ use bellwether_telemetry::{ShedReason, ShedScope, WaitKind};
 
 /// Checks the limits of the route.
 pub(crate) fn admit(request: &Request<'_>, cx: &mut RequestCx, headers: &Headers) -> Result<(), Reason> {
-    let Request { route, entered, .. } = *request;
+    let route = request.route;
     cx.priority = priority(request, headers);
     if !route.rate_limits.is_empty() {
         rate_limits(request, cx, remaining_limits(request, cx), headers)?;
@@ -53,9 +53,19 @@ pub(crate) fn admit(request: &Request<'_>, cx: &mut RequestCx, headers: &Headers
         cx.refusal.retry_after = Some(Duration::from_secs_f64(1.0 + jitter));
         return Err(reason);
     }
-    cx.seats.route = Held::of_route(&cx.worker, route, (request_class(entered), cx.priority))
-        .map_err(|RouteIsFull| shed(&cx.worker, ShedScope::Route, cx.priority, ShedReason::Overflow))?;
+    cx.seats.route = seat(request, cx)?;
     Ok(())
+}
+
+/// Takes a place under the `max_in_flight` of the request's route, if that has one.
+#[inline]
+pub(super) fn seat(request: &Request<'_>, cx: &RequestCx) -> Result<Option<Held>, Reason> {
+    Held::of_route(
+        &cx.worker,
+        request.route,
+        (request_class(request.entered), cx.priority),
+    )
+    .map_err(|RouteIsFull| shed(&cx.worker, ShedScope::Route, cx.priority, ShedReason::Overflow))
 }
 
 /// Injects the delay or the failure that the route is configured for. The delay does not count for the timeout.
@@ -95,7 +105,7 @@ pub(crate) const ATTEMPT: HeaderName = HeaderName::from_static("x-bellwether-att
 
 /// Priority of a request: from a trusted peer, otherwise from the route. Retries of a proxy in front of this one count one
 /// class lower.
-fn priority(request: &Request<'_>, headers: &Headers) -> Priority {
+pub(super) fn priority(request: &Request<'_>, headers: &Headers) -> Priority {
     let Request {
         view, route, entered, ..
     } = *request;

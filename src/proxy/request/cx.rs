@@ -160,6 +160,8 @@ pub(crate) struct RequestPermit {
 #[derive(Debug, Default)]
 pub(crate) struct Seats {
     pub(crate) route: Option<Held>,
+    /// Places of the routes that cover the request in another spelling.
+    pub(crate) further: Vec<Held>,
     /// The response may turn out to be a stream, which is then counted as one.
     pub(crate) may_be_stream: bool,
 }

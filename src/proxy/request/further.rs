@@ -1,7 +1,7 @@
 //! The restrictions of further routes, for a request that is another spelling of what a restricting route matches, or that
 //! gets a file which has other URLs.
 //!
-//! A request takes only one route, but it must pass the `allow` and the rate limits of its own route and of each one that covers it.
+//! A request takes only one route, but it must pass the `allow` and the limits of its own route and of each one that covers it.
 
 use bellwether_core::Reason;
 use bytes::Bytes;
@@ -48,6 +48,25 @@ pub(crate) async fn check(
         }
     }
     None
+}
+
+/// Applies the `max_body_size` and `max_in_flight` of the further routes.
+pub(super) fn apply_caps(
+    request: &Request<'_>,
+    cx: &mut RequestCx,
+    routes: &[u32],
+    headers: &Headers,
+) -> Result<(), Reason> {
+    for route in routes.iter().filter_map(|index| request.view.route(*index)) {
+        let max_body = route.edge.as_ref().and_then(|rules| rules.max_body).flatten();
+        if max_body.is_some_and(|limit| !cx.replay.lower_limit(limit)) {
+            return Err(Reason::BodyTooLarge);
+        }
+        cx.priority = admit::priority(request, headers);
+        let seat = admit::seat(&Request { route, ..*request }, cx)?;
+        cx.seats.further.extend(seat);
+    }
+    Ok(())
 }
 
 /// Runs the `allow` and the rate limits of one route, in the same order as for a request that takes it.

@@ -154,6 +154,10 @@ async fn answer_in_full(
     let route = request.route;
     // Before the fallback, so that a refused request gets none.
     if let Some(rules) = &route.edge {
+        for name in &rules.forgeable {
+            headers.remove_every_spelling(name);
+        }
+        cx.replay.withhold_trailers(&rules.forgeable);
         let ended = edge::guard(request, cx, rules, headers).await;
         if !rules.fields.is_empty() {
             cx.fill_fields(request, &rules.fields, headers);
@@ -162,10 +166,11 @@ async fn answer_in_full(
             return ended;
         }
     }
-    if let Some(spelling) = &request.entered.other_spelling
-        && let Some(ended) = Box::pin(further::check(request, cx, spelling.further_routes(), headers)).await
-    {
-        return ended.map(ClientResponse::Local);
+    if let Some(spelling) = &request.entered.other_spelling {
+        if let Some(ended) = Box::pin(further::check(request, cx, spelling.further_routes(), headers)).await {
+            return ended.map(ClientResponse::Local);
+        }
+        further::apply_caps(request, cx, spelling.further_routes(), headers)?;
     }
     if !hygiene::may_go_on(&cx.method, headers) {
         return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));

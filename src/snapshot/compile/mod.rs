@@ -16,7 +16,6 @@ pub(crate) mod cluster;
 pub(crate) mod consul;
 pub(crate) mod database;
 pub mod diff;
-pub(crate) mod empty_paths;
 pub(crate) mod expectations;
 pub(crate) mod fleet;
 pub(crate) mod health_check;
@@ -306,7 +305,6 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
     let session_keys = session::keys(&cx);
     let certificates = std::mem::take(&mut cx.certificates);
     let mesh = mesh::plan(&cx);
-    let empty_paths = empty_paths::all(&cx);
     let access_files = cx.access_files.planned();
     let all_clusters: Box<[_]> = clusters.iter().map(|made| Arc::clone(&made.cluster)).collect();
     let compiled_routes = routes.iter().flatten().map(|made| &*made.route);
@@ -357,7 +355,6 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             runtime: runtime(document),
             outline: diff::Outline::of(document),
             baseline: None,
-            empty_paths,
             pattern_bytes: cx.shared.pattern_bytes,
             flow_control: document.effective.runtime.flow_control.value.clone(),
             has_self_health: document.effective.runtime.self_health.value,

@@ -23,7 +23,9 @@ policies: { named: { max_in_flight: 7 } }
 ";
 
 /// Keys of a route; `@` stands for a cluster.
-const ROUTES: [&str; 13] = [
+const ROUTES: [&str; 15] = [
+    "cluster: @, allow: 10.0.0.0/8",
+    "cluster: @, request_headers: { set: { x-peer: '{tls_peer}' } }",
     "cluster: @",
     "cluster: @, listeners: other",
     "cluster: @, policy: named",
@@ -38,7 +40,9 @@ const ROUTES: [&str; 13] = [
     "direct_response: { body_file: value }",
     "direct_response: { status: 404 }",
 ];
-const MATCHES: [&str; 6] = [
+const MATCHES: [&str; 8] = [
+    "host: h#.test, path_regex: '^/a/[0-9]+$'",
+    "host: h#.test, path_prefix: /a/*",
     "host: h#.test",
     "host: h#.test, path_prefix: /a",
     "host: h#.test, method: GET",

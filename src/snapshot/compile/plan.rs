@@ -62,7 +62,6 @@ pub struct Plan {
     pub baseline: Option<config::partial::Baseline>,
     /// Value of `runtime.self_health`.
     pub has_self_health: bool,
-    pub(crate) empty_paths: Vec<super::empty_paths::EmptyPath>,
     pub(crate) flow_control: config::process::FlowControl,
     /// The files from which the configuration was read, as they were then.
     pub recording: Arc<ConfigRecording>,

@@ -9,6 +9,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::HeaderName;
+
 pub use self::action::{Action, Fallback, FallbackTo, Mirror, Target};
 use self::action::{action, fallback, mirror, rewrite};
 use self::conditions::{close_other_spellings, matched_clients};
@@ -22,7 +24,7 @@ use crate::shares::{self, Share};
 use crate::unchanged::{Unchanged as _, compare};
 use crate::{Breakers, FailureWhen, RateLimit, SharedLimits, guard};
 use bellwether_cluster::group::sessions::SessionTerms;
-use bellwether_config::check::empty_condition;
+use bellwether_config::check::{IdentityHeaders, empty_condition};
 use bellwether_config::diagnostic::{SourceFiles, Span};
 use bellwether_config::effective::{built_in_route, login_route};
 use bellwether_config::listener::Direction;
@@ -147,6 +149,13 @@ impl Route {
             is_logged: true,
             state: Arc::default(),
             metrics,
+        }
+    }
+
+    /// Makes the route remove these identity headers from the requests of clients.
+    pub(crate) fn remove_from_requests(&mut self, names: Box<[HeaderName]>) {
+        if !names.is_empty() && matches!(self.action, Action::Forward(_) | Action::Transaction(_)) {
+            self.edge.get_or_insert_default().forgeable = names;
         }
     }
 
@@ -277,12 +286,14 @@ pub(crate) fn all(cx: &mut CompileContext<'_>) -> Vec<Option<CompiledRoute>> {
     let routes = document.config.routes.iter().zip(policies).enumerate();
     let running = cx.running.iter().flat_map(|running| running.routes.iter());
     let running: HashMap<&str, &Arc<Route>> = running.map(|route| (&*route.name, route)).collect();
+    let identity_headers = IdentityHeaders::of(&document.config, &document.effective);
     let mut all: Vec<_> = routes
         .map(|(index, (route, policy))| {
             if !cx.workload.has(route) {
                 return None;
             }
             let mut made = one(index, route, policy, cx)?;
+            Arc::get_mut(&mut made.route)?.remove_from_requests(identity_headers.forgeable_on(route, policy));
             if let Some(before) = running.get(&*made.route.name)
                 && Route::is_unchanged(&made.route, before)
             {
@@ -383,7 +394,7 @@ fn one(
 ) -> Option<CompiledRoute> {
     let name = name(index, route);
     let matches = matches(&route.matches, policy.grpc_web.value, cx).map(|matches| MatchSettings {
-        client_ip: matched_clients(index, route, cx),
+        client_ip: matched_clients(route, cx),
         ..matches
     });
     let response_headers = policy::edits(policy.response_headers.as_ref(), cx);

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, HashMap};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use bellwether_config::check;
+use bellwether_config::units::{ConfigAddress, Scalar as _};
 use bellwether_net::tls::Sidecar;
 use bellwether_remote::discovery::DiscoveredEndpoint;
-use bellwether_remote::discovery::kubernetes::{PodSidecar, ServicePort, members};
+use bellwether_remote::discovery::kubernetes::{EndpointSlice, PodSidecar, ServicePort, members};
 use serde_json::{Value, json};
 
 use crate::backend::{Cluster, Source};
@@ -72,16 +74,46 @@ fn version(topics: &[Topic], objects: &Objects) -> u64 {
         .fold(0, |sum, topic| sum.wrapping_add(objects.versions.of(*topic)))
 }
 
+fn slices_of<'a>(service: &Name, objects: &'a Objects) -> Vec<&'a EndpointSlice> {
+    let slices = objects.about(Kind::EndpointSlice, service).iter();
+    Vec::from_iter(slices.filter_map(|object| match &object.spec {
+        Spec::Slice(slice, _) => Some(&**slice),
+        _ => None,
+    }))
+}
+
+/// Texts of which two clusters have one in common if they lead to the same application.
+pub(super) fn marks(cluster: &Cluster, objects: &Objects) -> Vec<String> {
+    let mut all = vec![cluster.name.clone()];
+    match &cluster.source {
+        Source::Address(address) => all.push(mark_of_address(address)),
+        Source::Service(service, port) => {
+            let found = members(slices_of(service, objects), &ServicePort::Named(port.clone()));
+            all.extend(
+                found
+                    .iter()
+                    .map(|member| mark_of_address(&member.address.to_string())),
+            );
+            all.push(format!("{}/{}/{port}", service.namespace, service.name));
+        }
+    }
+    all
+}
+
+/// The proxy reads several spellings as one address, and the names of its own machine too.
+fn mark_of_address(address: &str) -> String {
+    ConfigAddress::parse(address).map_or_else(
+        |_| address.to_owned(),
+        |read| check::mark_of_address(&read).to_string(),
+    )
+}
+
 fn write(cluster: &Cluster, objects: &Objects, has_mesh: bool) -> KnownLine {
     let mut topics = vec![cluster.slices];
     let own = match &cluster.source {
         Source::Address(address) => keys(json!({ "endpoints": [address] })),
         Source::Service(service, port) => {
-            let slices = objects.about(Kind::EndpointSlice, service).iter();
-            let slices = Vec::from_iter(slices.filter_map(|object| match &object.spec {
-                Spec::Slice(slice, _) => Some(&**slice),
-                _ => None,
-            }));
+            let slices = slices_of(service, objects);
             let mut pods = Pods::new();
             for (address, namespace, name) in slices
                 .iter()

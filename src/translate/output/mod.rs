@@ -4,14 +4,17 @@
 //! exact host names cannot take each other's requests, and are spread over files by hash, as clusters are: a change then
 //! rewrites one small file. Wildcards follow, and then the routes for all names.
 
+mod blocks;
 pub(crate) mod budget;
 pub(crate) mod endpoints;
 mod ports;
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::fmt::Write as _;
 use std::net::IpAddr;
+use std::sync::OnceLock;
 
 use serde_json::{Value, json};
 use xxhash_rust::xxh64::xxh64;
@@ -23,7 +26,8 @@ use crate::gateway::Gateway;
 use crate::host;
 use crate::lookup::Attachment;
 use crate::mesh::{IDENTITY_WANTED, Identity};
-use crate::route::share::{Class, Entry, Match, Rank, Share};
+use crate::objects::Objects;
+use crate::route::share::{Class, Effect, Entry, Match, Rank, Share};
 use crate::route::stream::NO_BACKEND;
 use crate::translation::{File, ROOT_FILE};
 use crate::workload::{self, Parameters, PodSettings, Workload};
@@ -62,6 +66,9 @@ pub(crate) fn manifests(
     workload::manifests(&workload, settings)
 }
 
+/// The index of a share with a restriction that cannot work, and the words for its owner.
+pub(crate) type Blocked = (usize, String);
+
 /// `shares` has the oldest first. Files that are as in `before` share its texts.
 pub(crate) fn files(
     gateway: &Gateway<'_>,
@@ -70,14 +77,14 @@ pub(crate) fn files(
     shares: &[&Share],
     clusters: &mut Clusters<'_>,
     before: &BTreeMap<String, File>,
-) -> BTreeMap<String, File> {
+) -> (BTreeMap<String, File>, Vec<Blocked>) {
     let listeners = ports::write(gateway, parameters, shares);
     let mut folder = Folder {
         before,
         files: BTreeMap::new(),
         included: Vec::new(),
     };
-    routes(gateway, shares, &listeners, &mut folder);
+    let blocked = routes(gateway, shares, &listeners, clusters.objects, &mut folder);
 
     let needs = || shares.iter().map(|share| &share.needs);
     let mut buckets = vec![Vec::new(); BUCKETS];
@@ -129,28 +136,53 @@ pub(crate) fn files(
         root.extend(folder.included.iter().flat_map(|name| ["  - ", name, "\n"]));
     }
     folder.put(ROOT_FILE.to_owned(), &root);
-    folder.files
+    (folder.files, blocked)
 }
 
 fn bucket(name: &str) -> usize {
     usize::from(xxh64(name.as_bytes(), 0).to_le_bytes()[0]) % BUCKETS
 }
 
-fn routes(gateway: &Gateway<'_>, shares: &[&Share], listeners: &ports::Listeners, folder: &mut Folder<'_>) {
+fn file_of(entry: &Entry) -> usize {
+    match entry.host.as_bytes() {
+        [] => BUCKETS + 1,
+        [b'*', ..] => BUCKETS,
+        _ => bucket(&entry.host),
+    }
+}
+
+fn routes(
+    gateway: &Gateway<'_>,
+    shares: &[&Share],
+    listeners: &ports::Listeners,
+    objects: &Objects,
+    folder: &mut Folder<'_>,
+) -> Vec<Blocked> {
     let http = &listeners.http;
     let ends = ends_of_listeners(gateway, &listeners.kept_apart);
-    let mut buckets: Vec<Vec<&Entry>> = vec![Vec::new(); BUCKETS + 2];
-    for entry in shares.iter().flat_map(|share| &share.entries).chain(&ends) {
-        let index = match entry.host.as_bytes() {
-            [] => BUCKETS + 1,
-            [b'*', ..] => BUCKETS,
-            _ => bucket(&entry.host),
-        };
-        buckets[index].push(entry);
+    let lists = shares
+        .iter()
+        .map(|share| &share.entries)
+        .chain([&ends])
+        .enumerate();
+    let all =
+        lists.flat_map(|(owner, entries)| entries.iter().map(move |entry| (file_of(entry), owner, entry)));
+    let mut all = Vec::from_iter(all);
+    // Stable, so that age and then the place in the route decide among equals.
+    all.sort_by_key(|(file, _, entry)| (*file, Reverse(entry.host.len()), &entry.host, entry.rank));
+    let entries = Vec::from_iter(all.iter().map(|(.., entry)| *entry));
+    let mut blocks = blocks::all(&entries, |port| http.contains(&port), objects);
+    blocks.sort_by_key(|block| block.before);
+    let blocked = Vec::from_iter(
+        blocks
+            .iter()
+            .map(|block| (all[block.restriction].1, block.reason.clone())),
+    );
+    for block in blocks.iter().rev() {
+        all.insert(block.before, (file_of(&block.entry), 0, &block.entry));
     }
-    for (index, mut entries) in buckets.into_iter().enumerate() {
-        // Stable, so that age and then the place in the route decide among equals.
-        entries.sort_by_key(|entry| (Reverse(entry.host.len()), &entry.host, entry.rank));
+    for of_file in all.chunk_by(|one, next| one.0 == next.0) {
+        let (index, entries) = (of_file[0].0, of_file.iter().map(|(.., entry)| *entry));
         let name = match index.checked_sub(BUCKETS) {
             None => format!("{index:02x}"),
             Some(0) => "wildcards".to_owned(),
@@ -164,6 +196,7 @@ fn routes(gateway: &Gateway<'_>, shares: &[&Share], listeners: &ports::Listeners
             write_route(entry, entry.ports.iter().filter(is_free).copied(), text);
         });
     }
+    blocked
 }
 
 /// Writes nothing if there is no port.
@@ -171,12 +204,16 @@ fn write_route(entry: &Entry, mut ports: impl Iterator<Item = u16>, text: &mut S
     let Some(first) = ports.next() else { return };
     _ = write!(text, "  - {{ name: {}, listeners: [port-{first}", entry.name);
     ports.for_each(|port| _ = write!(text, ", port-{port}"));
-    text.push_str("], match: { ");
-    if !entry.host.is_empty() {
+    text.extend(["], match: { ", &conditions(entry), " }, ", &entry.action, " }\n"]);
+}
+
+/// The keys of an entry's `match`.
+fn conditions(entry: &Entry) -> Cow<'_, str> {
+    match entry.host.as_str() {
+        "" => Cow::Borrowed(&entry.conditions),
         // It has been checked, and has nothing that needs an escape.
-        text.extend(["host: \"", &entry.host, "\", "]);
+        host => format!("host: \"{host}\", {}", entry.conditions).into(),
     }
-    text.extend([&entry.conditions, " }, ", &entry.action, " }\n"]);
 }
 
 /// A 404 for each listener whose requests would otherwise fall to the routes of a wider one, and for each of `further`.
@@ -205,6 +242,8 @@ fn ends_of_listeners(gateway: &Gateway<'_>, further: &BTreeSet<(u16, String)>) -
         },
         conditions: line(&Match::prefix("/").keys).into(),
         action: "direct_response: { status: 404 }".into(),
+        effect: Effect::Answers.into(),
+        read: OnceLock::new(),
     };
     ends.into_iter().map(entry).collect()
 }

@@ -1,9 +1,11 @@
 //! Who may call the pods of a mesh: `allow` and `rules` of a policy.
 
+use bellwether_core::spiffe;
 use serde_json::{Value, json};
 
 use super::{allow, permitted};
 use crate::backend::Scope;
+use crate::gaps::{self, CallerRule};
 use crate::objects::Object;
 use crate::route::share::{Action, Match, Rank};
 use crate::yaml::{Keys, keys};
@@ -23,6 +25,21 @@ impl Callers {
     /// No certificate has this ID.
     pub(crate) fn nobody() -> Self {
         Self::Only(vec!["spiffe://nobody.invalid/the-policy-is-invalid".into()])
+    }
+
+    /// True if these include a caller that `other` does not.
+    pub(crate) fn exceed(&self, other: &Self) -> bool {
+        let (Self::Only(own), Self::Only(others)) = (self, other) else {
+            return *other != Self::Anybody;
+        };
+        let is_within = |wide: &Value, narrow: &Value| {
+            (wide.as_str().zip(narrow.as_str()))
+                .is_some_and(|(wide, narrow)| spiffe::matches(wide, narrow, b'/'))
+        };
+        *self != Self::nobody()
+            && !own
+                .iter()
+                .all(|peer| others.iter().any(|wide| is_within(wide, peer)))
     }
 
     /// None if `allow` asks for anything but peers.
@@ -64,6 +81,19 @@ impl<'a> Access<'a> {
 pub(crate) struct RuleList<'a> {
     pub(crate) policy: &'a Object,
     pub(crate) rules: Vec<(Match, Callers)>,
+}
+
+/// For each gap in some rules, the index of the restricting one, and the words for its owner.
+pub(crate) fn blocked_requests(rules: &[(&Keys, &Callers)]) -> Vec<(usize, String)> {
+    let all = rules.iter().map(|(conditions, callers)| CallerRule {
+        port: (),
+        conditions,
+        callers,
+    });
+    let found = gaps::in_caller_rules(&Vec::from_iter(all)).into_iter();
+    found
+        .map(|gap| (gap.restriction, gaps::explain(rules[gap.restriction].0, &gap)))
+        .collect()
 }
 
 /// Checks a value of `rules` whose keys are permitted.
@@ -128,7 +158,7 @@ pub(crate) fn matched(conditions: &Keys, scope: &mut Scope<'_, '_>) -> Result<Ma
 }
 
 /// A path that other meshes read as a pattern, and the proxy as it is written.
-pub(crate) fn path_with_star(conditions: &Keys) -> Option<&str> {
+fn path_with_star(conditions: &Keys) -> Option<&str> {
     let paths = ["path", "path_prefix"].into_iter();
     let paths = paths.filter_map(|key| conditions.get(key)).flat_map(allow::list);
     paths.filter_map(Value::as_str).find(|path| path.contains('*'))

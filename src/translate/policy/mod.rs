@@ -345,6 +345,10 @@ impl<'a> Merged<'a> {
         report(policy, &keys, taken, scope);
         if let Some(written) = keys.shift_remove("rules") {
             let rules = access::rules(&written, scope)?;
+            let listed = Vec::from_iter(rules.iter().map(|(matched, callers)| (&matched.keys, callers)));
+            for (index, text) in access::blocked_requests(&listed) {
+                scope.remark(policy, format!("`route.rules[{index}]`: {text}"));
+            }
             self.lists.push(RuleList { policy, rules });
         }
         self.needs.extend(needs);

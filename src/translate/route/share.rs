@@ -2,8 +2,9 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use bellwether_config::route::RouteMatch;
 use serde_json::json;
 
 use crate::backend::{Cluster, Scope};
@@ -54,6 +55,32 @@ pub(crate) struct Entry {
     pub(crate) conditions: Arc<str>,
     /// All further keys.
     pub(crate) action: Arc<str>,
+    pub(crate) effect: Arc<Effect>,
+    /// Host and conditions as the proxy reads them, once they have been needed.
+    pub(crate) read: OnceLock<Option<Box<RouteMatch>>>,
+}
+
+/// What a route does with its requests, as far as restrictions are concerned.
+#[derive(Debug)]
+pub(crate) enum Effect {
+    /// A redirect, a fixed response or a failure.
+    Answers,
+    /// A 4xx for the requests with these conditions.
+    Refuses(Keys),
+    Forwards {
+        clusters: Vec<Arc<Cluster>>,
+        /// None if the route is open.
+        restriction: Option<Restriction>,
+    },
+}
+
+#[derive(Debug)]
+pub(crate) struct Restriction {
+    pub(crate) conditions: Keys,
+    /// Digest of that setting.
+    pub(crate) allow: Option<u128>,
+    /// Digest of that setting.
+    pub(crate) rate_limit: Option<u128>,
 }
 
 /// Connections that are passed on as bytes.
@@ -190,6 +217,30 @@ impl Action {
         }
     }
 
+    fn effect(&self, matched: &Match) -> Effect {
+        if let Some(response) = self.keys.get("direct_response") {
+            return match response["status"].as_u64() {
+                Some(400..500) => Effect::Refuses(matched.keys.clone()),
+                _ => Effect::Answers,
+            };
+        }
+        if self.keys.contains_key("redirect") {
+            return Effect::Answers;
+        }
+        let [allow, rate_limit] = ["allow", "rate_limit"].map(|key| {
+            let value = self.keys.get(key).or_else(|| self.policy.get(key))?;
+            (*value != "off" && *value != false).then(|| digest(&value.to_string()))
+        });
+        Effect::Forwards {
+            clusters: self.needs.clusters.clone(),
+            restriction: allow.or(rate_limit).is_some().then(|| Restriction {
+                conditions: matched.keys.clone(),
+                allow,
+                rate_limit,
+            }),
+        }
+    }
+
     fn on_port(&self, port: u16) -> Keys {
         let mut keys = self.keys.clone();
         if self.keeps_port {
@@ -267,6 +318,7 @@ impl Share {
         let conditions: Arc<str> = line(&matched.keys).into();
         let regexes = Cost::of_regexes(&matched.keys, &action.keys);
         let usual = text(0);
+        let effect = Arc::new(action.effect(matched));
         for (host, ports) in hosts {
             // Metrics and breakers go by the name, so it has no more parts than it needs to be unique.
             let name = match hosts.len() {
@@ -292,6 +344,8 @@ impl Share {
                     rank: matched.rank,
                     conditions: Arc::clone(&conditions),
                     action,
+                    effect: Arc::clone(&effect),
+                    read: OnceLock::new(),
                 });
             }
         }

@@ -9,6 +9,7 @@
 
 mod cases;
 mod egress;
+mod gaps;
 mod http3;
 mod ingress;
 mod injection;

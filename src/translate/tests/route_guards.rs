@@ -217,13 +217,26 @@ fn a_guard_holds_for_what_the_filters_make_of_a_request() {
 }
 
 #[test]
-fn a_star_in_a_guarded_path_is_named() {
+fn a_star_in_a_guarded_path_blocks_the_paths_that_it_means() {
     let mut cluster = Cluster::new();
-    assert!(!cluster.settle().contains("no pattern"));
+    assert!(!cluster.settle().contains("blocked"));
     cluster.change("/spec/rules/0/matches/0/path", "value", json!("/refund/*"));
     assert!(
         cluster
             .settle()
-            .contains("`/refund/*` in HTTPRoute default/orders is no pattern")
+            .contains("those with `path_regex: \"/refund(/.*)?\"` are blocked")
     );
+    assert_eq!(
+        cluster.callers("orders", ["/refund/7", "/refund/terms", "/cart"]),
+        ["", ANYBODY, ANYBODY]
+    );
+}
+
+#[test]
+fn a_guarded_path_below_an_open_regex_is_blocked() {
+    let mut cluster = Cluster::new();
+    let regex = json!([{ "path": { "type": "RegularExpression", "value": "/.*" } }]);
+    cluster.change("/spec/rules/2", "matches", regex);
+    assert!(cluster.settle().contains("a rule with higher precedence"));
+    assert_eq!(cluster.callers("orders", ["/refund/7", "/cart"]), ["", ANYBODY]);
 }

@@ -91,17 +91,70 @@ async fn a_client_that_another_entry_admits_cannot_choose_its_identity() {
     assert_eq!(login.requests(), 0);
 }
 
-/// The advice of W0646 works, and `x-forwarded-*` needs none.
 #[tokio::test]
-async fn removing_an_identity_header_by_default_closes_open_routes_and_keeps_the_verified_value() {
+async fn an_identity_header_is_removed_on_all_routes_that_share_a_host_cluster_or_endpoint() {
+    let (app, other, login) = (Upstream::named("app"), Upstream::named("other"), login_service());
+    let config = |filling: &str| {
+        format!(
+            "listeners: {{ web: 127.0.0.1:0 }}
+routes:
+  - {{ name: private, match: {{ host: a.example, path: /private }}, cluster: app, {filling} }}
+  - {{ name: host, match: {{ host: a.example }}, cluster: other }}
+  - {{ name: cluster, match: {{ host: b.example }}, cluster: app }}
+  - {{ name: endpoint, match: {{ host: c.example }}, cluster: twin }}
+  - {{ name: explicit, match: {{ host: d.example }}, cluster: app, request_headers: {{ set: {{ x-user: '{{header:x-user}}' }} }} }}
+  - {{ name: unrelated, match: {{ host: e.example }}, cluster: other }}
+clusters:
+  app: {{ endpoints: [{0}] }}
+  twin: {{ endpoints: [{0}] }}
+  other: {{ endpoints: [{1}] }}
+  login: {{ endpoints: [{2}] }}
+",
+            app.address(),
+            other.address(),
+            login.address()
+        )
+    };
+    let proxy = proxy(&config("")).await;
+    for (filling, is_removed) in [
+        (
+            "allow: { forward_auth: { cluster: login, copy: [x-user, authorization, cookie] } }",
+            true,
+        ),
+        ("request_headers: { set: { x-user: '{client_ip}' } }", false),
+        ("request_headers: { set: { X-User: '{tls_peer}' } }", true),
+        ("allow: 10.0.0.0/8", false),
+        (
+            "request_headers: { add: { x_user: '{tls_client_subject}' } }",
+            true,
+        ),
+    ] {
+        proxy.reload(&config(filling)).await;
+        for (host, server, is_shared) in [
+            ("a", &other, true),
+            ("b", &app, true),
+            ("c", &app, true),
+            ("d", &app, false),
+            ("e", &other, false),
+        ] {
+            let fields = format!("host: {host}.example\r\nauthorization: own\r\ncookie: own\r\n{FORGED}");
+            get(&proxy, "/", &fields).await;
+            let received = server.last().fields;
+            let is_gone = received.get("x-user").or(received.get("x_user")).is_none();
+            assert_eq!(is_gone, is_removed && is_shared, "{filling} {host}");
+            assert_eq!(
+                [received.get("authorization"), received.get("cookie")],
+                [Some("own"); 2]
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn removing_an_identity_header_by_default_keeps_the_verified_value() {
     let (app, login) = (Upstream::named("app"), login_service());
-    let open = guarded(RULE, &app, &[login.address()]);
-    let proxy = proxy(&open).await;
-    get(&proxy, "/plain", FORGED).await;
-    assert_eq!(app.last().fields.get("x-user"), Some("forged"));
-    assert_eq!(app.last().fields.get("x-forwarded-user"), None);
-    let fix = "defaults: { route: { request_headers: { remove: [x-user, x-email] } } }\n";
-    proxy.reload(&(open + fix)).await;
+    let removal = "defaults: { route: { request_headers: { remove: [x-user, x-email] } } }\n";
+    let proxy = proxy(&(guarded(RULE, &app, &[login.address()]) + removal)).await;
     get(&proxy, "/plain", FORGED).await;
     assert!(!app.last().json().contains("forged"));
     get(&proxy, "/", &format!("cookie: s=ada\r\n{FORGED}")).await;

@@ -4,7 +4,8 @@
 use super::allow::{ADA, basic};
 use super::get;
 use crate::permissions::withdrawal::{echoes, lasting, tunnel};
-use crate::support::client::{Client, ask};
+use crate::support::client::{Client, ask, request};
+use crate::support::eventually;
 use crate::support::proxy::{Proxy, Start};
 use crate::support::upstream::Upstream;
 
@@ -238,7 +239,7 @@ async fn explain_names_the_route_that_covers_a_spelling() {
             "admin",
             "counts as GET /admin, which route `admin` restricts",
         ),
-        ("/metrics/", "site", "rate limits of route `metrics`"),
+        ("/metrics/", "site", "limits of route `metrics`"),
     ] {
         let question = format!(r#"{{"url":"http://a{path}"}}"#);
         let explained = proxy.admin_post("/api/v1/explain", &question).await.json();
@@ -265,4 +266,49 @@ async fn a_tunnel_ends_when_a_route_that_only_covers_it_withdraws_the_permission
     proxy.reload(&config("only-ada")).await;
     bob.is_closed().await;
     echoes(&mut ada).await;
+}
+
+#[tokio::test]
+async fn a_body_limit_covers_other_spellings() {
+    // With a limit of its own, the second route keeps the requests that are spelled for it.
+    for rest in ["{ cluster: app }", "{ cluster: app, max_in_flight: 100 }"] {
+        let (proxy, _servers) = site(&[
+            "{ match: { path: /upload }, cluster: app, max_body_size: 1KiB }",
+            rest,
+        ])
+        .await;
+        for (target, status) in [
+            ("/upload", 413),
+            ("/upload/", 413),
+            ("/Upload.json", 413),
+            ("/uploads", 200),
+        ] {
+            assert_eq!(
+                ask(proxy.web(), "POST", target, "", &[0; 2000]).await.status,
+                status,
+                "{rest} {target}"
+            );
+            assert_eq!(
+                ask(proxy.web(), "POST", target, "", &[0; 1000]).await.status,
+                200,
+                "{rest} {target}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_concurrency_limit_covers_other_spellings() {
+    for rest in ["{ cluster: app }", "{ cluster: app, max_in_flight: 100 }"] {
+        let app = Upstream::stalls();
+        let routes = [
+            "{ match: { path: /upload }, cluster: app, max_in_flight: 1 }",
+            rest,
+        ];
+        let proxy = Start::new(&config(&routes, &app, &app)).start().await;
+        let mut first = Client::connect(proxy.web()).await;
+        first.send(request("GET", "/upload/", "", b"")).await;
+        eventually("the first request arrives", || app.requests() == 1).await;
+        assert_statuses(&proxy, "", &[("/upload", 503), ("/Upload", 503)]).await;
+    }
 }

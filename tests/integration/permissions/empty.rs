@@ -3,7 +3,6 @@
 use rustix::process::Signal;
 
 use super::mutual_tls;
-use crate::status::problem;
 use crate::support::client::{ask, get};
 use crate::support::pki::Authority;
 use crate::support::proxy::{Start, proxy, to};
@@ -124,8 +123,8 @@ async fn an_empty_list_of_names_accepts_no_certificate() {
 fn protecting(condition: &str, text: &str) -> String {
     format!(
         "listeners: {{ web: 127.0.0.1:0 }}\nroutes:\n  \
-         - {{ name: admin, match: {{ {condition} }}, allow: 192.0.2.1, direct_response: {{}} }}\n  \
-         - {{ name: rest, direct_response: {{ body: {text} }} }}\n"
+         - {{ name: admin, match: {{ {condition} }}, allow: 192.0.2.1, files: . }}\n  \
+         - {{ name: rest, files: ., response_headers: {{ set: {{ x-version: {text} }} }} }}\n"
     )
 }
 
@@ -145,12 +144,13 @@ async fn a_reload_that_empties_a_protected_path_is_refused() {
         assert_eq!(get(proxy.web(), "/admin").await.status, 403, "{condition}");
     }
     // A list of blocked paths may be empty, and so may that of a route whose `allow` all later routes have too.
-    let blocking = protecting("path: []", "two").replace(
-        "allow: 192.0.2.1, direct_response: {}",
-        "direct_response: { status: 403 }",
-    );
+    let blocking = protecting("path: []", "two")
+        .replace("allow: 192.0.2.1, files: .", "direct_response: { status: 403 }");
     proxy.reload(&blocking).await;
-    assert_eq!(get(proxy.web(), "/admin").await.text(), "two");
+    assert_eq!(
+        get(proxy.web(), "/admin").await.fields.get("x-version"),
+        Some("two")
+    );
     let opened = blocking.replace("name: rest,", "name: rest, allow: off,");
     proxy
         .reload(&(opened + "defaults: { route: { allow: 127.0.0.1 } }\n"))
@@ -159,19 +159,20 @@ async fn a_reload_that_empties_a_protected_path_is_refused() {
     proxy
         .reload(&(inheriting + "defaults: { route: { allow: 127.0.0.1 } }\n"))
         .await;
-    assert_eq!(get(proxy.web(), "/admin").await.text(), "three");
+    assert_eq!(
+        get(proxy.web(), "/admin").await.fields.get("x-version"),
+        Some("three")
+    );
 }
 
 #[tokio::test]
-async fn a_proxy_that_starts_with_an_empty_protected_path_reports_it_and_still_reloads() {
-    let proxy = proxy(&protecting("path_prefix: []", "one")).await;
-    assert_eq!(problem(&proxy, "empty_path").await["route"], "admin");
-    proxy.reload(&protecting("path_prefix: []", "two")).await;
-    assert_eq!(get(proxy.web(), "/").await.text(), "two");
-    proxy.reload(&protecting("path_prefix: /admin", "two")).await;
-    eventually_async("the problem ends", || async {
-        let problems = proxy.admin_get("/api/v1/overview").await.json()["problems"].to_string();
-        !problems.contains("empty_path")
-    })
-    .await;
+async fn a_proxy_does_not_start_with_an_empty_protected_path() {
+    let without_listeners =
+        protecting("path: /admin", "one").replace("name: admin,", "name: admin, listeners: [],");
+    for config in [protecting("path_prefix: []", "one"), without_listeners] {
+        assert!(
+            Start::new(&config).fail().await.stderr.contains("E0636"),
+            "{config}"
+        );
+    }
 }

@@ -3,6 +3,7 @@
 mod accept_from;
 mod empty;
 mod files;
+mod gaps;
 mod live_files;
 mod logins;
 mod operators;

@@ -62,21 +62,25 @@ pub(super) fn requests<'a>(
                 callers: access.allow.clone().unwrap_or(Callers::Anybody),
                 deciders: access.deciders.clone(),
             };
-            let conditions = requests.matched.as_ref().filter(|_| requests.is_restricted());
-            if let Some(path) = conditions.and_then(|matched| access::path_with_star(&matched.keys)) {
-                let start = path.split('*').next().unwrap_or_default();
-                let text = format!(
-                    "`{path}` in {} is no pattern, so only that very path is restricted; write `{start}` with `type: PathPrefix`",
-                    route.key
-                );
-                for policy in &requests.deciders {
-                    scope.remark(policy, text.clone());
-                }
-            }
             all.push(requests);
         }
     }
+    report_gaps(route, &all, scope);
     all
+}
+
+fn report_gaps(route: &Object, all: &[Requests<'_>], scope: &mut Scope<'_, '_>) {
+    if !all.iter().any(Requests::is_restricted) {
+        return;
+    }
+    let mut valid = Vec::from_iter(all.iter().filter_map(|one| Some((one.matched.as_ref()?, one))));
+    valid.sort_by_key(|(matched, _)| matched.rank);
+    let rules = Vec::from_iter(valid.iter().map(|(matched, one)| (&matched.keys, &one.callers)));
+    for (index, text) in access::blocked_requests(&rules) {
+        for policy in &valid[index].1.deciders {
+            scope.remark(policy, format!("{}: {text}", route.key));
+        }
+    }
 }
 
 fn restricting<'a>(all: &[Requests<'a>]) -> Vec<&'a Object> {

@@ -12,6 +12,7 @@ use serde_json::json;
 use super::namespace::ServedPort;
 use super::{Part, Pod, host, is_parsed, tcp_ports};
 use crate::backend::Scope;
+use crate::gaps::{self, CallerRule};
 use crate::mesh::unprotected::{self, Covered};
 use crate::objects::Object;
 use crate::output::budget::Cost;
@@ -24,6 +25,8 @@ use crate::{api, policy};
 pub(super) struct Rule {
     set: String,
     rank: Rank,
+    /// The conditions of `line`.
+    keys: Keys,
     line: Line,
     pub(super) cost: Cost,
 }
@@ -76,6 +79,7 @@ impl Rule {
         Self {
             set,
             rank: matched.map(|matched| matched.rank).unwrap_or_default(),
+            keys: matched.map(|matched| matched.keys.clone()).unwrap_or_default(),
             line: Line {
                 port,
                 conditions,
@@ -90,7 +94,8 @@ impl Rule {
 pub(super) fn close(rules: &mut Vec<Rule>) {
     let mut ports = HashSet::new();
     rules.retain(|rule| rule.line.callers != Callers::Anybody && ports.insert(rule.line.port.clone()));
-    for Rule { line, .. } in rules {
+    for Rule { keys, line, .. } in rules {
+        keys.clear();
         line.conditions.clear();
         line.callers = Callers::nobody();
     }
@@ -195,16 +200,60 @@ pub(super) fn sets(parts: &[&Part]) -> BTreeMap<String, Vec<Line>> {
     rules.sort_by_key(|rule| rule.rank);
     let mut taken = HashSet::new();
     rules.retain(|rule| taken.insert((&rule.set, &rule.line.port, &rule.line.conditions)));
-    let mut sets: BTreeMap<String, Vec<Line>> = BTreeMap::new();
+    let mut sets: BTreeMap<String, Vec<Rule>> = BTreeMap::new();
     for rule in rules {
-        sets.entry(rule.set.clone()).or_default().push(rule.line.clone());
+        sets.entry(rule.set.clone()).or_default().push(rule.clone());
     }
-    sets.retain(|_, lines| {
+    let finish = |(name, mut rules): (String, Vec<Rule>)| {
         // These are exceptions from nothing.
-        while lines.pop_if(|line| line.callers == Callers::Anybody).is_some() {}
-        !lines.is_empty()
-    });
-    sets
+        while rules
+            .pop_if(|rule| rule.line.callers == Callers::Anybody)
+            .is_some()
+        {}
+        block_gaps(&mut rules);
+        let lines = Vec::from_iter(rules.into_iter().map(|rule| rule.line));
+        (!lines.is_empty()).then_some((name, lines))
+    };
+    sets.into_iter().filter_map(finish).collect()
+}
+
+/// Adds a rule that admits nobody for each gap in a set. That rule can have the other flaws of the condition from which it is made, so
+/// the search is repeated. If that does not end, the ports are closed.
+fn block_gaps(rules: &mut Vec<Rule>) {
+    const MAX_ROUNDS: usize = 4;
+    for _ in 0..MAX_ROUNDS {
+        let listed = rules.iter().map(|rule| CallerRule {
+            port: &rule.line.port,
+            conditions: &rule.keys,
+            callers: &rule.line.callers,
+        });
+        let found = gaps::in_caller_rules(&Vec::from_iter(listed));
+        let mut blocks = Vec::from_iter(found.iter().map(|gap| {
+            let Rule {
+                set,
+                rank,
+                keys,
+                line,
+                ..
+            } = &rules[gap.restriction];
+            let matched = Match {
+                keys: gaps::blocked(keys, gap),
+                rank: *rank,
+            };
+            (
+                gap.block_before,
+                Rule::new(set.clone(), line.port.clone(), Some(&matched), Callers::nobody()),
+            )
+        }));
+        if blocks.is_empty() {
+            return;
+        }
+        blocks.sort_by_key(|(before, _)| *before);
+        for (before, block) in blocks.into_iter().rev() {
+            rules.insert(before, block);
+        }
+    }
+    close(rules);
 }
 
 /// The rules of one Service.
