@@ -50,6 +50,7 @@ const BLOCKS: &[(&str, &str)] = &[
     ("leader.sentinel", "{ addresses: [127.0.0.1:26379], name: mymaster }"),
     ("leader.redis_lease", "{ address: 127.0.0.1:6379, key: leader }"),
     ("fleet.raft", "{ peers: { a: 127.0.0.1:9701, b: 127.0.0.1:9702, c: 127.0.0.1:9703 }, tls: { ca: tls/cert.pem, cert: tls/cert.pem, key: tls/key.pem } }"),
+    ("replicate", "{ late: late-writes }"),
     ("transactions", "{ file: transactions.db }"),
     ("transactions.postgres", "postgres://bellwether@127.0.0.1/bellwether"),
     ("transaction.step", "{ name: order, cluster: app, do: POST /orders }"),

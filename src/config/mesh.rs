@@ -83,6 +83,9 @@ object! {
     }
 }
 
+/// The ID with which the controller closes a rule. No certificate has it.
+pub const NOBODY: &str = "spiffe://nobody.invalid/the-policy-is-invalid";
+
 object! {
     /// An authorization rule for inbound calls in a mesh, which has no effect on routing. Rules are grouped into sets, and a call must pass every set. Within a set, the first matching rule decides. A connection that is not parsed as HTTP could carry any request, so it must pass all rules for its port, up to the first that has only `match.port`.
     CallerRule = "caller_rule" {

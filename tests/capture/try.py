@@ -303,7 +303,7 @@ def a_forward_proxy_gets_its_requests_and_tunnels(client: Pod, server: Pod) -> N
     assert " 501 " in ask(client.connect(proxy), "CONNECT closed:80 HTTP/1.1", "closed")
     # Requests in a tunnel would pass no route.
     forwarding = "routes: [{ match: { host: a }, cluster: a }]\nclusters: { a: { endpoints: [127.0.0.1:1] } }"
-    for settings in ({"more": closing.replace("listeners: out,", "")}, {"capture": "{ unrouted: refuse }", "more": forwarding}):
+    for settings in ({"more": closing.replace("listeners: out, match: { host: closed }", "match: { path_prefix: /closed }")}, {"capture": "{ unrouted: refuse }", "more": forwarding}):
         server.configure(**settings)
         server.run(BINARY, "reload")
         assert " 501 " in ask(client.connect(proxy), "CONNECT store:443 HTTP/1.1", "store:443")
@@ -318,14 +318,14 @@ def passed_paths_stay_as_sent_unless_a_route_closes_them(client: Pod, server: Po
 
     server.serve((server.v4, 80), forward_proxy)
     client.sidecar(more="routes: [{ listeners: out, match: { host: routed }, direct_response: { status: 418 } }]")
-    server.sidecar(more="routes: [{ match: { host: store, path_prefix: /admin }, direct_response: { status: 403 } }]")
+    server.sidecar(more="routes: [{ match: { host: store, path_prefix: /admin }, direct_response: { status: 503 } }]")
     for target in ("/a/../b", "/./a/.", "//a//b", "/a/%2e%2E/b", "/a/..%2fb", "/a/..;/b", "/a%00", "/100%", "/%zz", "/é?\"q\""):
         assert result(target) == target, target
     assert result("*", "OPTIONS") == "*" and result("/a/../b", "m-search") == "/a/../b"
     assert result("/%u0061dmin", host="other") == "/%u0061dmin" and result("/admin/../b", host="other") == "/admin/../b"
     for target, expected in [
-        ("/a/../admin", "403"),
-        ("/%61dmin/a", "403"),
+        ("/a/../admin", "503"),
+        ("/%61dmin/a", "503"),
         ("/admin/../b", "/b"),
         ("/a/../%61dmin//../b", "/b"),
         ("/a/..%2fadmin", "400"),

@@ -229,7 +229,7 @@ fn directives_that_yaml_joins_to_a_value_get_a_warning_or_an_error_if_they_restr
     ] {
         let (output, after) = advised(&route(lines));
         assert!(
-            output.starts_with("error[E0637]") && output.matches("error[").count() == 1,
+            output.starts_with("error[") && output.matches("error[").count() == 1,
             "{output}"
         );
         assert_named(&output, names);

@@ -370,7 +370,13 @@ async fn challenges_pass_the_rules_for_clients_and_open_nothing_else() {
     let lock = fs::File::create(pebble.file("lock")).unwrap();
     lock.lock().unwrap();
     fs::write(pebble.file("shop.test.challenge"), "token.thumb").unwrap();
-    let proxy = proxy(&config(&pebble, &rules)).await;
+    let on_both = config(&pebble, &rules)
+        .replace("- { match:", "- { listeners: [web, plain], match:")
+        .replace(
+            "- direct_response: { body: other }",
+            "- { listeners: [web, plain], direct_response: { body: other } }",
+        );
+    let proxy = proxy(&on_both).await;
     for (host, token, status) in [
         ("Shop.Test:80", "token", 200),
         ("shop.test", "tok", 404),

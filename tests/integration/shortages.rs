@@ -30,15 +30,11 @@ async fn flood_access_log(proxy: &Proxy) {
     }
 }
 
-/// Causes a line in the diagnostic log that is more than a pipe holds: a refused reload, with the names of many missing files.
+/// Causes a line in the diagnostic log that is more than a pipe holds: a refused reload, with the names of many missing clusters.
 async fn flood_diagnostic_log(proxy: &Proxy) {
     let before = proxy.reloads("rejected").await;
     let name = "k".repeat(1_900);
-    let route = |number| {
-        format!(
-            "  - {{ match: {{ path: /{number} }}, direct_response: {{ body_file: {name}, status: 200 }} }}\n"
-        )
-    };
+    let route = |number| format!("  - {{ match: {{ path: /{number} }}, cluster: {name} }}\n");
     let routes: String = (0..20).map(route).collect();
     proxy.write(&format!("listeners:\n  web: 127.0.0.1:0\nroutes:\n{routes}"));
     proxy.signal(Signal::HUP);

@@ -9,7 +9,7 @@ use super::shadow::{EVERYTHING, covers, covers_workloads, is_on, subset};
 use super::{RuleOrder, empty, services};
 use crate::diagnostic::{Diagnostic, Diagnostics, Severity, SourceFiles, Span};
 use crate::listener::{Direction, Listener, PassOrRefuse};
-use crate::mesh::CallerRule;
+use crate::mesh::{CallerRule, NOBODY};
 use crate::route::{Route, RouteMatch};
 use crate::table::{Sp, clip};
 use crate::{Config, Effective, Profile};
@@ -88,7 +88,7 @@ fn routes(config: &Config, effective: &Effective, out: &mut Diagnostics) {
                     format!("this route takes {} without it", example(&found.path, &flaw)),
                 ),
                 None => (
-                    routes.passing_listener(),
+                    routes.passing_listener(index),
                     format!("this listener passes {} on", example(&found.path, &flaw)),
                 ),
             };
@@ -129,9 +129,9 @@ impl Routes<'_> {
         }
     }
 
-    fn passing_listener(&self) -> Span {
+    fn passing_listener(&self, route: usize) -> Span {
         let mut listeners = self.config.listeners.iter();
-        (listeners.find(|(_, listener)| passes_unrouted(listener)))
+        (listeners.find(|own| passes_unrouted(own.1) && self.is_on(route, *own)))
             .map_or(Span::DEFAULT, |(name, _)| name.span)
     }
 
@@ -281,9 +281,10 @@ impl Rules for RuleSet<'_> {
 
     fn opens(&self, taker: usize, restriction: usize) -> bool {
         let admitted = self.0.get(taker).and_then(|rule| rule.peers.as_ref());
-        !subset(self.0[restriction].peers.as_ref(), admitted, |wide, narrow| {
-            spiffe::matches(wide, narrow, b'/')
-        })
+        admitted.is_none_or(|peers| peers.iter().any(|peer| peer.value != NOBODY))
+            && !subset(self.0[restriction].peers.as_ref(), admitted, |wide, narrow| {
+                spiffe::matches(wide, narrow, b'/')
+            })
     }
 }
 

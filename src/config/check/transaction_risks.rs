@@ -52,10 +52,7 @@ fn methods(route: &Route, key: Span, out: &mut Diagnostics) {
                     at,
                     "crawlers, link previews and CORS preflights send such requests",
                 )
-                .help(match route.matches.is_written() {
-                    true => advice!("write " Set("method: POST") " in `match`"),
-                    false => advice!("add " Add("match: {{ method: POST }}") " to the route"),
-                }),
+                .help(advice!("write " Set("match: {{ method: POST }}"))),
         );
     }
 }

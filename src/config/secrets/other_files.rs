@@ -24,7 +24,10 @@ pub(crate) fn blame(found: Diagnostics) -> Diagnostics {
     }
     first_errors.retain(|file, error| {
         let text = found.sources.get(*file).map_or("", |source| &source.text);
-        !error.is_pasted && !text.is_empty() && (error.code == "E0112" || !is_configuration(text))
+        // Of another proxy's directives, only the names are shown anyway.
+        let is_pasted =
+            (found.iter()).any(|problem| problem.is_pasted && problem.span().file() == Some(*file));
+        !is_pasted && !text.is_empty() && (error.code == "E0112" || !is_configuration(text))
     });
     if first_errors.is_empty() {
         return found;

@@ -43,8 +43,13 @@ impl Group {
         let endpoints = paths
             .clone()
             .map(|path| UnixListener::bind(path).expect("a socket"));
+        let word = if operation == Operation::Read {
+            "read"
+        } else {
+            "write"
+        };
         let config = format!(
-            "listeners:\n  db: {{ address: 127.0.0.1:0, tcp: {{ cluster: db }} }}\nclusters:\n  db:\n    leader: {{ http: {{ path: /status, epoch: /term }} }}\n    endpoints: \
+            "listeners:\n  db: {{ address: 127.0.0.1:0, tcp: {{ cluster: db, operation: {word} }} }}\nclusters:\n  db:\n    leader: {{ http: {{ path: /status, epoch: /term }} }}\n    endpoints: \
              [\"unix:{}\", \"unix:{}\"]\ntelemetry: {{ access_log: off }}\n",
             paths[0].display(),
             paths[1].display()
@@ -72,7 +77,6 @@ impl Group {
             target: bellwether_snapshot::TcpTarget::Cluster(of_listener.target.clusters()[0]),
             idle_timeout: of_listener.idle_timeout,
             terms: LeaderTerms {
-                operation,
                 on_leader_change,
                 ..of_listener.terms
             },

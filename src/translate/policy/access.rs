@@ -22,9 +22,8 @@ pub(crate) enum Callers {
 }
 
 impl Callers {
-    /// No certificate has this ID.
     pub(crate) fn nobody() -> Self {
-        Self::Only(vec!["spiffe://nobody.invalid/the-policy-is-invalid".into()])
+        Self::Only(vec![bellwether_config::mesh::NOBODY.into()])
     }
 
     /// True if these include a caller that `other` does not.

@@ -5,6 +5,8 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use serde_json::{Value, json};
 
+use crate::service_policies::policy;
+use crate::services;
 use crate::support::{self, Request};
 
 const GATEWAY: &str = "
@@ -177,4 +179,44 @@ proptest! {
     fn the_proxy_accepts_the_files_for_any_restrictions(rules in vec(rule(), 2..7)) {
         prop_assert_eq!(support::compile_all(&support::translate(&documents(&rules))), Ok(()));
     }
+
+    #[test]
+    fn a_sidecar_accepts_the_rules_of_any_policy(rules in vec((conditions(), select(&CALLERS[..])), 1..6), of_port in select(&CALLERS[..])) {
+        let rules = Vec::from_iter(rules.iter().map(|(conditions, allow)| format!("{{ match: {{ {conditions} }}, allow: {allow} }}")));
+        let keys = format!("route: {{ allow: {of_port}, rules: [{}] }}", rules.join(", "));
+        for target in ["Service/orders", "Namespace/default"] {
+            let mut documents = support::documents(MESHED);
+            documents.push(policy("orders", target, &keys));
+            // This fails the test if the files do not compile.
+            services::sidecar(&services::translate(&support::objects(&documents)).0, "default", "orders");
+        }
+    }
+}
+
+const MESHED: &str = "
+kind: Service
+metadata: { name: orders }
+spec: { selector: { app: orders }, ports: [{ port: 80, targetPort: 8080 }] }";
+const CALLERS: [&str; 3] = ["off", "{ peers: '@billing' }", "{ peers: ['@billing', '@web'] }"];
+
+fn conditions() -> impl Strategy<Value = String> {
+    const PATHS: [&str; 8] = [
+        "path_prefix: /a",
+        "path_prefix: [/b, /a/b]",
+        "path: '/a/:id'",
+        "path_prefix: /a-",
+        "path_regex: ^/a",
+        "path_regex: '^/a/b*'",
+        "path_regex: '/a(/.*)?'",
+        "path_regex: '/.*'",
+    ];
+    const OTHERS: [&str; 6] = [
+        "",
+        "",
+        "",
+        "method: ANY",
+        "headers: { a: { regex: ^b } }",
+        "query: { a: b%20c }",
+    ];
+    (select(&PATHS[..]), select(&OTHERS[..])).prop_map(|(path, other)| format!("{path}, {other}"))
 }

@@ -82,7 +82,10 @@ async fn claims_become_headers_that_no_client_can_set() {
         "another entry has admitted it"
     );
     ask(proxy.web(), "GET", "/plain", FORGED, b"").await;
-    assert!(app.last().json().contains("forged"));
+    assert!(
+        !app.last().json().contains("forged"),
+        "an open route leads to the same cluster"
+    );
 }
 
 #[tokio::test]

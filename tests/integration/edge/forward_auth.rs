@@ -74,7 +74,7 @@ async fn the_login_service_sees_the_real_request_and_sets_the_identity() {
         "{asked:?} {served:?}"
     );
     get(&proxy, "/plain", FORGED).await;
-    assert_eq!(app.last().fields.get("x-user"), Some("forged"));
+    assert_eq!(app.last().fields.get("x-user"), None);
 }
 
 #[tokio::test]

@@ -155,7 +155,7 @@ spec:
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     consistency:
-                      description: "How fresh the data of a read must be, if the cluster has a `leader`. For a cluster with `replicate.versions`, the default is `strong`."
+                      description: "How fresh the data of a read must be, if the cluster has a `leader`. By default, the leader serves all reads. For a cluster with `replicate.versions`, the default is `strong`."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     ack:

@@ -25,7 +25,11 @@ fn regexes_tls_and_snippets_hold_for_the_host() {
         ingress("d", "d/", &[("rewrite-target", "/bucket$request_uri")]),
         ingress("c2", "c/second", &[]),
         ingress("plain", "plain/", &[]),
-        ingress("plain2", "plain/", &[OFFICE]),
+        ingress(
+            "plain2",
+            "plain/",
+            &[("permanent-redirect", "https://new.example")],
+        ),
         not_admitted,
     ]);
     edge.check("a/API/x", &[], &["get /x "]);
