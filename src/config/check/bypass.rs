@@ -2,13 +2,16 @@
 //!
 //! The first match wins, so this may be meant. But clients choose what they send, and the route does not name the paths that it opens.
 
+use std::hash::Hash;
+
 use super::restrictions::{admits_more, has_own_allow, refuses, serves};
 use super::shadow::{MAX_ROUTES, is_on, overlap_but_for_path, path as covers_path};
 use super::{RuleOrder, services};
 use crate::Document;
 use crate::diagnostic::{Diagnostic, Diagnostics, Span};
+use crate::partial::hash;
 use crate::route::RouteMatch;
-use crate::table::clip;
+use crate::table::{Sp, clip};
 
 pub(super) fn check(document: &Document, out: &mut Diagnostics) {
     let (config, effective) = (&document.config, &document.effective);
@@ -57,30 +60,17 @@ pub(super) fn check(document: &Document, out: &mut Diagnostics) {
     }
 }
 
-/// A condition of `open` that the restriction lacks, if a client can meet all of them at will.
+/// A condition of `open` that the restriction does not share, if a client can meet all of them at will.
 fn chosen_by_client(open: &RouteMatch, closed: &RouteMatch) -> Option<(&'static str, Span)> {
+    fn own<T: Hash>(open: Option<&Sp<T>>, closed: Option<&Sp<T>>) -> Option<Span> {
+        open.filter(|_| hash(open) != hash(closed)).map(|own| own.key)
+    }
     let all = [
-        (
-            "headers",
-            open.headers.as_ref().map(|own| own.key),
-            closed.headers.is_none(),
-        ),
-        (
-            "query",
-            open.query.as_ref().map(|own| own.key),
-            closed.query.is_none(),
-        ),
-        (
-            "method",
-            open.method.as_ref().map(|own| own.key),
-            closed.method.is_none(),
-        ),
-        (
-            "host",
-            open.host.as_ref().map(|own| own.key),
-            closed.host.is_none(),
-        ),
+        ("headers", own(open.headers.as_ref(), closed.headers.as_ref())),
+        ("query", own(open.query.as_ref(), closed.query.as_ref())),
+        ("method", own(open.method.as_ref(), closed.method.as_ref())),
+        ("host", own(open.host.as_ref(), closed.host.as_ref())),
     ];
     let is_for_everybody = open.client_ip.is_none() && open.peer.is_none() && open.grpc.is_none();
-    (all.into_iter()).find_map(|(key, at, is_new)| Some((key, at.filter(|_| is_new && is_for_everybody)?)))
+    (all.into_iter()).find_map(|(key, at)| Some((key, at.filter(|_| is_for_everybody)?)))
 }

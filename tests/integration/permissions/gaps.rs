@@ -191,6 +191,9 @@ fn a_route_that_any_client_can_choose_above_a_restriction_gets_a_warning() {
             "{said}"
         );
     }
+    let of_two_hosts = route("host: [a.example, b.example], path_prefix: /admin", ALLOW);
+    let (said, _) = check(WEB, &[&route("host: a.example", "cluster: app"), &of_two_hosts]);
+    assert!(said.contains("warning[W0649]"), "{said}");
 }
 
 #[test]
