@@ -100,8 +100,6 @@ pub struct ClassifiedOperation {
     pub why: ClassifiedBy,
 }
 
-impl ClassifiedOperation {}
-
 /// Result of [`Rules::classify`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Classification {
