@@ -46,6 +46,10 @@ pub(super) fn notes(
             note("sign_in", format!("a 401 sends browsers to {}", page.0));
         }
     }
+    if !rules.forgeable.is_empty() {
+        let names = Vec::from_iter(rules.forgeable.iter().map(|name| name.as_str())).join(", ");
+        note("identity", format!("the client's own {names} is not passed on"));
+    }
     if let Some(limit) = rules.max_body {
         note(
             "body",

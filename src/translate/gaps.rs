@@ -3,7 +3,7 @@
 //! The proxy refuses a file with such a gap, and one tenant's mistake must not stop the changes of all others. So the controller runs
 //! the proxy's own search, and blocks the requests of each gap.
 
-use bellwether_config::check::{self, EVERYTHING, Gap, Meant, Rules};
+use bellwether_config::check::{self, EVERYTHING, Gap, Meant, Place, Rules};
 use serde_json::json;
 
 use crate::policy::access::Callers;
@@ -82,14 +82,14 @@ impl<P: PartialEq> Rules for RuleSet<'_, P> {
         false
     }
 
-    fn spans(&self, early: usize, late: usize) -> bool {
-        self.0
-            .get(late)
-            .is_some_and(|late| late.port == self.0[early].port)
-    }
-
-    fn meet(&self, _: usize, _: usize) -> bool {
-        true
+    fn places(&self, index: usize) -> Vec<Place> {
+        let port = self.0.get(index).map(|rule| &rule.port);
+        let sharing = (0..self.0.len()).filter(|other| port.is_none_or(|port| *port == self.0[*other].port));
+        // The first rule for a port stands for it.
+        let ports = sharing.take(if port.is_some() { 1 } else { usize::MAX });
+        ports
+            .flat_map(|port| check::places_of(port, true, true))
+            .collect()
     }
 
     fn opens(&self, taker: usize, restriction: usize) -> bool {

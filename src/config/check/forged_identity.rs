@@ -158,6 +158,12 @@ pub(crate) fn filled(route: &Route, policy: &Policy) -> BTreeSet<String> {
             || (of_allow.iter())
                 .any(|name| value.contains(&format!("{{header:{}}}", name.to_ascii_lowercase())))
     };
+    // A value that contains the client's own is not one that a service can trust.
+    let extends_own = |name: &str, value: &str| {
+        value
+            .to_ascii_lowercase()
+            .contains(&format!("{{header:{}}}", name.to_ascii_lowercase()))
+    };
     let shares = route.weighted_clusters.iter().flat_map(|map| map.iter());
     let of_shares = shares.filter_map(|(_, share)| share.request_headers.as_ref()?.value.as_deref());
     let edits = own_edits(policy).into_iter().chain(of_shares);
@@ -165,7 +171,7 @@ pub(crate) fn filled(route: &Route, policy: &Policy) -> BTreeSet<String> {
         .flat_map(|edits| edits.set.iter().chain(&edits.add))
         .flat_map(|map| map.iter());
     let of_edits = values
-        .filter(|(_, value)| is_verified(value))
+        .filter(|(name, value)| is_verified(value) && !extends_own(name, value))
         .map(|(name, _)| name.as_str());
     let all = of_allow.iter().copied().chain(of_edits).map(as_services_read);
     all.filter(|name| !NEVER_REMOVED.contains(&name.as_str()))

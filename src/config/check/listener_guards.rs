@@ -3,8 +3,10 @@
 //! A route without `listeners` belongs to all inbound ones, so adding a plain listener would publish it.
 
 use super::candidates::EarlierRoutes;
+use super::restrictions::has_addresses;
 use super::shadow::{covers, covers_workloads, host as covers_host, is_on};
 use crate::diagnostic::{Diagnostic, Diagnostics, Span};
+use crate::edge::AllowEntry;
 use crate::listener::{Direction, Listener, SniEntry};
 use crate::policy::Policy;
 use crate::route::{Route, RouteMatch, Scheme};
@@ -24,29 +26,73 @@ enum Guard {
 
 type Named<'a> = (&'a Sp<String>, &'a Sp<Listener>);
 
+/// What a listener asks of the certificates of its clients.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Certificates {
+    Any,
+    OfCertainNames,
+}
+
+fn certificates(listener: &Listener, host: &str) -> Option<(Certificates, Span)> {
+    let required = |auth: &ClientAuth, at: Span| {
+        let has_names = auth.allowed_names.is_some() || auth.subject.is_some();
+        let wanted = if has_names {
+            Certificates::OfCertainNames
+        } else {
+            Certificates::Any
+        };
+        (auth.mode.value == ClientAuthMode::Require).then_some((wanted, at))
+    };
+    let tls = listener.tls.value.as_ref()?;
+    match (
+        entry_for(listener, host).and_then(|entry| entry.client_auth.as_ref()),
+        &tls.spiffe,
+    ) {
+        (Some(own), _) => required(own, own.key),
+        (None, Some(peers)) => Some((Certificates::OfCertainNames, peers.key)),
+        (None, None) => required(tls.client_auth.value.as_ref()?, tls.client_auth.key),
+    }
+}
+
 impl Guard {
-    /// Where a listener sets this guard for a host.
-    fn on(self, listener: &Listener, host: &str) -> Option<Span> {
-        if self == Self::Source {
-            return listener.accept_from.as_ref().map(|list| list.key);
+    const ALL: [Self; 2] = [Self::Certificate, Self::Source];
+
+    /// Where `closed` sets this guard for a host, if `open` admits all of its clients and more. Two listeners that admit different
+    /// clients are both guarded.
+    fn lacking(self, open: &Listener, closed: &Listener, host: &str) -> Option<Span> {
+        match self {
+            Self::Certificate => {
+                let (wanted, at) = certificates(closed, host)?;
+                certificates(open, host)
+                    .is_none_or(|(own, _)| own < wanted)
+                    .then_some(at)
+            }
+            Self::Source => {
+                let (wide, narrow) = (open.accept_from.as_ref(), closed.accept_from.as_ref());
+                (has_addresses(wide, narrow) && !has_addresses(narrow, wide)).then_some(narrow?.key)
+            }
         }
-        let required =
-            |auth: &ClientAuth, at: Span| (auth.mode.value == ClientAuthMode::Require).then_some(at);
-        let tls = listener.tls.value.as_ref()?;
-        match (
-            entry_for(listener, host).and_then(|entry| entry.client_auth.as_ref()),
-            &tls.spiffe,
-        ) {
-            (Some(own), _) => required(own, own.key),
-            (None, Some(peers)) => Some(peers.key),
-            (None, None) => required(tls.client_auth.value.as_ref()?, tls.client_auth.key),
+    }
+
+    /// True if the route itself keeps out whom `closed` does.
+    fn is_repeated_by(self, route: &Route, policy: &Policy, closed: &Listener) -> bool {
+        let all = |test: &dyn Fn(&AllowEntry) -> bool| {
+            !policy.allow.0.is_empty() && policy.allow.0.iter().all(|entry| test(entry))
+        };
+        let is_accepted = |clients| has_addresses(closed.accept_from.as_ref(), clients);
+        match self {
+            Self::Certificate => route.matches.peer.is_some() || all(&|entry| entry.peers.is_some()),
+            Self::Source => {
+                is_accepted(route.matches.client_ip.as_ref())
+                    || all(&|entry| has_addresses(closed.accept_from.as_ref(), entry.client_ip.as_ref()))
+            }
         }
     }
 
     const fn words(self) -> &'static str {
         match self {
-            Self::Certificate => "without a client certificate",
-            Self::Source => "to any address",
+            Self::Certificate => "client certificates",
+            Self::Source => "`accept_from`",
         }
     }
 }
@@ -81,9 +127,12 @@ fn unequal_hosts(listeners: &[Named<'_>]) -> Vec<String> {
         .map(|name| name.0.replace('*', "x"))
         .chain([OTHER_HOST.to_owned()]);
     let differs = |host: &String| {
-        [Guard::Certificate, Guard::Source].into_iter().any(|guard| {
-            let guarded = listeners.iter().filter(|(_, own)| guard.on(own, host).is_some());
-            !matches!(guarded.count(), count if count == 0 || count == listeners.len())
+        let mut pairs =
+            (listeners.iter()).flat_map(|open| listeners.iter().map(move |closed| (open.1, closed.1)));
+        pairs.any(|(open, closed)| {
+            Guard::ALL
+                .iter()
+                .any(|guard| guard.lacking(open, closed, host).is_some())
         })
     };
     match listeners.len() {
@@ -128,29 +177,29 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
             })
         };
         let bypass = |(guard, host): (Guard, &String)| {
-            let mut guarded = listeners
-                .iter()
-                .filter_map(|own| Some((*own, guard.on(own.1, host)?)));
-            let (closed, at) = guarded.find(|(own, _)| serves(*own, host))?;
-            let open =
-                (listeners.iter()).find(|own| guard.on(own.1, host).is_none() && serves(**own, host))?;
-            Some((guard, closed.0, at, open.0))
+            let mut pairs =
+                (listeners.iter()).flat_map(|closed| listeners.iter().map(move |open| (*open, *closed)));
+            pairs.find_map(|(open, closed)| {
+                let at = guard.lacking(open.1, closed.1, host)?;
+                (!guard.is_repeated_by(route, policy, closed.1) && serves(closed, host) && serves(open, host))
+                    .then_some((guard, closed.0, at, open.0))
+            })
         };
         if needs_guard(route) {
             let hosts = hosts_to_try(route, &unequal);
-            let guards = [Guard::Certificate, Guard::Source].into_iter();
-            let guards = guards.filter(|guard| *guard == Guard::Source || !checks_certificate(route, policy));
-            let mut cases = guards.flat_map(|guard| hosts.iter().map(move |host| (guard, host)));
+            let mut cases =
+                (Guard::ALL.into_iter()).flat_map(|guard| hosts.iter().map(move |host| (guard, host)));
             if let Some((guard, closed, at, open)) = cases.find_map(bypass) {
                 let name = config.route_name(index);
                 let message = format!(
-                    "listener `{}` would serve route `{name}` {}",
+                    "listener `{}` would serve route `{name}` without the {} of listener `{}`",
                     open.value,
-                    guard.words()
+                    guard.words(),
+                    closed.value
                 );
                 let problem = Diagnostic::error("E0638", message)
                     .at(clip(out, route.span), "a route without `listeners` applies to all inbound listeners")
-                    .also(at, format!("this guards only listener `{}`", closed.value))
+                    .also(at, "this guards only its own listener")
                     .help(advice!(
                         "add " Add("listeners: {}", flow::scalar(closed)) " to the route, or list every listener that should serve it"
                     ));
@@ -159,11 +208,6 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
         }
         known.add(index, &route.matches);
     }
-}
-
-fn checks_certificate(route: &Route, policy: &Policy) -> bool {
-    let entries = &policy.allow.0;
-    route.matches.peer.is_some() || (!entries.is_empty() && entries.iter().all(|entry| entry.peers.is_some()))
 }
 
 fn hosts_to_try(route: &Route, unequal: &[String]) -> Vec<String> {

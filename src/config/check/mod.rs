@@ -49,7 +49,7 @@ pub use empty::empty_condition;
 pub use flaws::Meant;
 pub use forged_identity::IdentityHeaders;
 pub(crate) use forged_identity::{filled as identity_headers, hash_of_identity_routes};
-pub use gaps::{Gap, Rules, gaps, read_conditions};
+pub use gaps::{Gap, Place, Rules, gaps, places_of, read_conditions};
 pub use identity::{is_workload, misspelled_workloads};
 pub use kubernetes::is_label;
 pub use mesh::is_plain_text_pattern;

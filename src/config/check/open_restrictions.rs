@@ -3,13 +3,14 @@
 use bellwether_core::spiffe;
 
 use super::flaws::{self, Flaw, Meant};
-use super::gaps::{List, Rules, hidden, missed};
-use super::restrictions::{asks_less, has_own_allow, refuses, restricts, serves};
-use super::shadow::{EVERYTHING, covers, covers_workloads, is_on, subset};
+use super::gaps::{List, Place, Rules, hidden, missed, places_of};
+use super::restrictions::{asks_less, has_own_allow, has_own_restriction, refuses, restricts, serves};
+use super::shadow::{EVERYTHING, covers, covers_workloads, is_on, path as covers_path, subset};
 use super::{RuleOrder, empty, services};
 use crate::diagnostic::{Diagnostic, Diagnostics, Severity, SourceFiles, Span};
 use crate::listener::{Direction, Listener, PassOrRefuse};
 use crate::mesh::{CallerRule, NOBODY};
+use crate::partial::hash;
 use crate::route::{Route, RouteMatch};
 use crate::table::{Sp, clip};
 use crate::{Config, Effective, Profile};
@@ -56,6 +57,10 @@ fn routes(config: &Config, effective: &Effective, out: &mut Diagnostics) {
             config.route_name(found.restriction),
             config.route_name(found.taker),
         );
+        // The search for shadowed routes refuses these, and does not know which of the two is meant to stay.
+        if is_identical(early, late) && hash(&early.listeners) == hash(&late.listeners) {
+            continue;
+        }
         let problem = match routes.opens(found.taker, found.restriction) {
             true => Diagnostic::error(
                 "E0637",
@@ -97,6 +102,13 @@ fn routes(config: &Config, effective: &Effective, out: &mut Diagnostics) {
             }
         }
     }
+}
+
+fn is_identical(one: &Route, other: &Route) -> bool {
+    let includes = |wide: &Route, narrow: &Route| {
+        covers(&wide.matches, &narrow.matches) && covers_workloads(wide, narrow)
+    };
+    includes(one, other) && includes(other, one) && !covers(&one.matches, &EVERYTHING)
 }
 
 /// Only a path that was made up from a pattern is shown, because a written one may contain a secret.
@@ -148,7 +160,7 @@ impl Routes<'_> {
         let mut found = Vec::new();
         let mut add = |diagnostic, meant| found.push(Flaw { diagnostic, meant });
         // A list of blocked paths may be empty.
-        let has_allow = has_own_allow(self.config, policy) && !refuses(route);
+        let has_allow = !policy.allow.0.is_empty() && !refuses(route);
         let empty_path =
             empty::empty_path(&route.matches, sources).map(|empty| (empty, Meant::Paths("/.*".to_owned())));
         let no_listeners = route.listeners.as_ref().filter(|names| names.is_empty());
@@ -164,7 +176,7 @@ impl Routes<'_> {
             listener.original_destination.value.is_some() || self.config.profile.value == Profile::Sidecar
         };
         if let Some((at, meant)) = host_condition(&route.matches)
-            && (has_allow || refuses(route))
+            && (has_own_allow(self.config, policy) || refuses(route))
             && self.is_inbound(index, is_sidecar)
         {
             let problem = Diagnostic::error("E0637", format!("callers can bypass route `{name}` by sending another host"))
@@ -174,6 +186,16 @@ impl Routes<'_> {
         }
         found
     }
+}
+
+pub(super) fn places(number: usize, listener: &Listener) -> impl Iterator<Item = Place> + use<> {
+    let is_trusting = listener
+        .trusted_proxies
+        .as_ref()
+        .is_some_and(|list| !list.is_empty());
+    // In a mesh, TLS depends on the caller.
+    let is_either = is_trusting || listener.original_destination.value.is_some();
+    places_of(number, listener.tls.value.is_some(), is_either)
 }
 
 fn passes_unrouted(listener: &Listener) -> bool {
@@ -220,38 +242,34 @@ impl Rules for Routes<'_> {
         refuses(&self.config.routes[index])
     }
 
-    fn spans(&self, early: usize, late: usize) -> bool {
-        let mut listeners = self
-            .config
-            .listeners
-            .iter()
-            .filter(|own| self.is_on(late, *own))
-            .peekable();
-        let above = &self.config.routes[early];
-        listeners.peek().is_some()
-            && listeners.all(|own| self.is_on(early, own))
-            && match self.config.routes.get(late) {
-                Some(below) => covers_workloads(above, below) && !self.order.holds_below(above, below),
-                None => above.workloads.is_none(),
-            }
+    fn places(&self, index: usize) -> Vec<Place> {
+        let listeners = self.config.listeners.iter().enumerate();
+        let own = listeners.filter(|(_, own)| self.is_on(index, *own));
+        own.flat_map(|(number, (_, listener))| places(number, listener))
+            .collect()
     }
 
-    fn meet(&self, one: usize, other: usize) -> bool {
-        let is_unplaced =
-            (self.config.routes[other].listeners.as_ref()).is_some_and(|names| names.is_empty());
-        let mut listeners = self.config.listeners.iter();
-        listeners.any(|own| self.is_on(one, own) && (is_unplaced || self.is_on(other, own)))
-            && (self.config.routes.get(one)).is_none_or(|one| {
-                let other = &self.config.routes[other];
-                covers_workloads(one, other) || covers_workloads(other, one)
-            })
+    fn can_hide(&self, early: usize, late: usize) -> bool {
+        let above = &self.config.routes[early];
+        match self.config.routes.get(late) {
+            Some(below) => covers_workloads(above, below) && !self.order.holds_below(above, below),
+            None => above.workloads.is_none(),
+        }
+    }
+
+    fn can_meet(&self, one: usize, other: usize) -> bool {
+        let both = self.config.routes.get(one).zip(self.config.routes.get(other));
+        both.is_none_or(|(one, other)| covers_workloads(one, other) || covers_workloads(other, one))
     }
 
     fn opens(&self, taker: usize, restriction: usize) -> bool {
         let (config, policies) = (self.config, &self.effective.policies);
         let closed = &config.routes[restriction];
-        config.routes.get(taker).is_none_or(|open| {
+        // A route that merely inherits its `allow` is no restriction of the paths that a later route opens by name.
+        let is_own = refuses(closed) || has_own_restriction(config, &policies[restriction]);
+        config.routes.get(taker).map_or(is_own, |open| {
             serves(open)
+                && (is_own || taker < restriction || covers_path(&open.matches, &EVERYTHING))
                 && (refuses(closed)
                     || (asks_less(config, &policies[taker], &policies[restriction])
                         && services::are_shared(open, closed, config, self.effective)))
@@ -271,12 +289,8 @@ impl Rules for RuleSet<'_> {
         false
     }
 
-    fn spans(&self, _: usize, _: usize) -> bool {
-        true
-    }
-
-    fn meet(&self, _: usize, _: usize) -> bool {
-        true
+    fn places(&self, _: usize) -> Vec<Place> {
+        places_of(0, true, true).collect()
     }
 
     fn opens(&self, taker: usize, restriction: usize) -> bool {

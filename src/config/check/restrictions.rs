@@ -12,6 +12,7 @@ use crate::partial::hash;
 use crate::policy::{Mode, Policy, RateLimit};
 use crate::route::{Route, RouteMatch};
 use crate::search_regex::SearchRegex;
+use crate::table::{Many, Sp};
 use crate::units::AddressItem;
 
 /// What a `match` is for.
@@ -24,7 +25,7 @@ pub(super) enum Purpose {
 impl Purpose {
     pub(super) fn of_route(config: &Config, route: &Route, policy: &Policy) -> Self {
         let has_error = (route.direct_response.iter()).any(|response| response.status.value >= 400);
-        match has_error || has_own_allow(config, policy) || own_rate_limits(config, policy).next().is_some() {
+        match has_error || has_own_restriction(config, policy) {
             true => Self::Restriction,
             false => Self::Routing,
         }
@@ -91,9 +92,11 @@ pub(super) const fn serves(route: &Route) -> bool {
 
 /// True if the route is there to keep requests out.
 pub(super) fn restricts(config: &Config, route: &Route, policy: &Policy) -> bool {
-    refuses(route)
-        || (serves(route)
-            && (has_own_allow(config, policy) || own_rate_limits(config, policy).next().is_some()))
+    refuses(route) || (serves(route) && (!policy.allow.0.is_empty() || has_own_restriction(config, policy)))
+}
+
+pub(super) fn has_own_restriction(config: &Config, policy: &Policy) -> bool {
+    has_own_allow(config, policy) || own_rate_limits(config, policy).next().is_some()
 }
 
 /// A restriction that is inherited from `defaults` does not count, because the other routes have it too.
@@ -114,7 +117,7 @@ fn enforced(policy: &Policy) -> impl Iterator<Item = &RateLimit> {
         .filter(|limit| limit.mode.value == Mode::Enforce)
 }
 
-/// True if `taker` admits a request that the own `allow` or rate limits of `restriction` are there to keep out.
+/// True if `taker` admits a request that the `allow` or the own rate limits of `restriction` are there to keep out.
 pub(super) fn asks_less(config: &Config, taker: &Policy, restriction: &Policy) -> bool {
     let is_as_tight = |limit: &RateLimit| {
         enforced(taker).any(|other| {
@@ -122,7 +125,7 @@ pub(super) fn asks_less(config: &Config, taker: &Policy, restriction: &Policy) -
             is_same(&other.key, &limit.key) && rate.per * other_rate.count <= other_rate.per * rate.count
         })
     };
-    (has_own_allow(config, restriction) && admits_more(taker, restriction))
+    (!restriction.allow.0.is_empty() && admits_more(taker, restriction))
         || !own_rate_limits(config, restriction).all(is_as_tight)
 }
 
@@ -136,11 +139,7 @@ pub(super) fn admits_more(taker: &Policy, restriction: &Policy) -> bool {
 
 /// True if every client that meets `entry` also meets `other`.
 fn implies(entry: &AllowEntry, other: &AllowEntry) -> bool {
-    let is_within = |wide: &AddressItem, narrow: &AddressItem| match (wide, narrow) {
-        (AddressItem::Block(wide), AddressItem::Block(narrow)) => wide.contains(narrow),
-        _ => wide == narrow,
-    };
-    super::shadow::subset(other.client_ip.as_ref(), entry.client_ip.as_ref(), is_within)
+    has_addresses(other.client_ip.as_ref(), entry.client_ip.as_ref())
         && super::shadow::subset(other.peers.as_ref(), entry.peers.as_ref(), |wide, narrow| {
             spiffe::matches(wide, narrow, b'/')
         })
@@ -148,6 +147,17 @@ fn implies(entry: &AllowEntry, other: &AllowEntry) -> bool {
             .is_none_or(|users| entry.users.as_ref().is_some_and(|own| own.path == users.path))
         && (other.jwt.is_none() || is_same(&other.jwt, &entry.jwt))
         && (other.forward_auth.is_none() || is_same(&other.forward_auth, &entry.forward_auth))
+}
+
+/// True if `wide` has all addresses of `narrow`. A missing list stands for all addresses.
+pub(super) fn has_addresses(
+    wide: Option<&Sp<Many<AddressItem>>>,
+    narrow: Option<&Sp<Many<AddressItem>>>,
+) -> bool {
+    super::shadow::subset(wide, narrow, |wide, narrow| match (wide, narrow) {
+        (AddressItem::Block(wide), AddressItem::Block(narrow)) => wide.contains(narrow),
+        _ => wide == narrow,
+    })
 }
 
 /// Compares settings without their positions, which `==` would include.

@@ -145,13 +145,15 @@ pub(super) fn covers_workloads(early: &Route, late: &Route) -> bool {
 
 /// True if `early` matches every request that `late` matches.
 pub(super) fn covers(early: &RouteMatch, late: &RouteMatch) -> bool {
-    path(early, late) && covers_but_for_path(early, late)
+    path(early, late)
+        && (early.scheme.as_ref()).is_none_or(|scheme| late.scheme.as_deref() == Some(&scheme.value))
+        && covers_but_for_path(early, late)
 }
 
+/// The scheme is left out too, because it belongs to the place of a request.
 pub(super) fn covers_but_for_path(early: &RouteMatch, late: &RouteMatch) -> bool {
     calls(early, late)
         && subset(early.host.as_ref(), late.host.as_ref(), |a, b| host(&a.0, &b.0))
-        && (early.scheme.as_ref()).is_none_or(|scheme| late.scheme.as_deref() == Some(&scheme.value))
         && methods(early, late)
         && conditions(
             early.headers.as_ref(),

@@ -9,6 +9,7 @@ pub(crate) mod enter;
 pub(crate) mod extras;
 mod fields;
 pub(crate) mod fleet;
+mod forged;
 pub(crate) mod further;
 pub(crate) mod hold;
 mod kubelet;

@@ -12,6 +12,7 @@ use http::{HeaderValue, Method, Response, StatusCode, header};
 
 use super::cx::{RequestCx, RequestPermit};
 use super::enter::Entered;
+use super::forged;
 use super::view::ConnectionView;
 use super::{Request, admit, enter, extras, fleet, further};
 use crate::edge::{self, challenge};
@@ -154,13 +155,10 @@ async fn answer_in_full(
     let route = request.route;
     // Before the fallback, so that a refused request gets none.
     if let Some(rules) = &route.edge {
-        for name in &rules.forgeable {
-            headers.remove_every_spelling(name);
-        }
-        cx.replay.withhold_trailers(&rules.forgeable);
         let ended = edge::guard(request, cx, rules, headers).await;
         if !rules.fields.is_empty() {
-            cx.fill_fields(request, &rules.fields, headers);
+            let cleaned = forged::without(request, headers);
+            cx.fill_fields(request, &rules.fields, cleaned.as_ref().unwrap_or(headers));
         }
         if let Some(ended) = ended {
             return ended;
@@ -176,7 +174,9 @@ async fn answer_in_full(
         return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));
     }
     // The headers are edited before they are sent; another cluster gets the original ones.
-    let kept = route.falls_back_to_cluster().then(|| headers.clone());
+    let kept = (route.falls_back_to_cluster())
+        .then(|| forged::without(request, headers).unwrap_or_else(|| headers.clone()));
+    forged::withhold_trailers(request, cx);
     match act(request, cx, headers).await {
         Err(reason) if kept.is_some() && request.entered.is_only_for_file => Err(reason),
         Err(reason) if route.fallback.is_some() => {
@@ -206,6 +206,7 @@ async fn act(
         let step = admit::remaining_limits(request, cx);
         Box::pin(fleet::ask_limits(request, cx, shared, step, headers)).await?;
     }
+    forged::remove(request, headers);
     if let Some(reason) = shed {
         return Box::pin(answer_shed(request, cx, headers, reason)).await;
     }

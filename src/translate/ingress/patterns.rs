@@ -40,7 +40,8 @@ pub(super) fn path_match(path: &IngressPath, has_regexes: bool) -> Match {
     match path.path_type.as_str() {
         "Exact" => Match::exact(text),
         _ if has_regexes && text != "/" => as_regex(path),
-        "ImplementationSpecific" if !text.ends_with('/') => starting_with(text),
+        // A star stays in a prefix, where it is recognised as a wildcard that a restriction would need.
+        "ImplementationSpecific" if !text.ends_with('/') && !text.contains('*') => starting_with(text),
         _ => Match::prefix(text),
     }
 }

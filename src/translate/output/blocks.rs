@@ -1,10 +1,10 @@
 //! The routes that block the [gaps](crate::gaps) of one Gateway.
 
-use std::collections::HashSet;
 use std::collections::hash_map::{Entry as Slot, HashMap};
+use std::collections::{BTreeMap, HashSet};
 use std::sync::{Arc, OnceLock};
 
-use bellwether_config::check::{self, Gap, Rules};
+use bellwether_config::check::{self, Gap, Place, Rules};
 use bellwether_config::route::RouteMatch;
 
 use super::endpoints;
@@ -25,8 +25,8 @@ pub(super) struct Block {
     pub(super) reason: String,
 }
 
-/// `entries` are in the order of the files, and `is_http` tells on which ports they are written.
-pub(super) fn all(entries: &[&Entry], is_http: impl Fn(u16) -> bool, objects: &Objects) -> Vec<Block> {
+/// `entries` are in the order of the files, and `places` has the ports on which they are written.
+pub(super) fn all(entries: &[&Entry], places: &BTreeMap<u16, Vec<Place>>, objects: &Objects) -> Vec<Block> {
     if entries.iter().all(|entry| restricted(entry).is_none()) {
         return Vec::new();
     }
@@ -36,7 +36,12 @@ pub(super) fn all(entries: &[&Entry], is_http: impl Fn(u16) -> bool, objects: &O
     let mut written = Vec::new();
     for (index, entry) in entries.iter().enumerate() {
         let mut ports = Vec::new();
-        for port in entry.ports.iter().copied().filter(|port| is_http(*port)) {
+        for port in entry
+            .ports
+            .iter()
+            .copied()
+            .filter(|port| places.contains_key(port))
+        {
             match owners.entry((&entry.host, &entry.conditions, port)) {
                 Slot::Vacant(free) => {
                     free.insert(index);
@@ -73,6 +78,7 @@ pub(super) fn all(entries: &[&Entry], is_http: impl Fn(u16) -> bool, objects: &O
         &conditions,
         &Routes {
             written: &written,
+            places,
             objects,
         },
     ) {
@@ -177,6 +183,7 @@ struct Written<'a> {
 
 struct Routes<'a> {
     written: &'a [Written<'a>],
+    places: &'a BTreeMap<u16, Vec<Place>>,
     objects: &'a Objects,
 }
 
@@ -189,12 +196,13 @@ impl Rules for Routes<'_> {
         matches!(*self.written[index].entry.effect, Effect::Refuses(_))
     }
 
-    fn spans(&self, early: usize, late: usize) -> bool {
-        (self.written[late].ports.iter()).all(|port| self.written[early].ports.contains(port))
-    }
-
-    fn meet(&self, one: usize, other: usize) -> bool {
-        (self.written[one].ports.iter()).any(|port| self.written[other].ports.contains(port))
+    fn places(&self, index: usize) -> Vec<Place> {
+        self.written[index]
+            .ports
+            .iter()
+            .flat_map(|port| &self.places[port])
+            .copied()
+            .collect()
     }
 
     fn opens(&self, taker: usize, restriction: usize) -> bool {

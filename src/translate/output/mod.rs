@@ -171,7 +171,7 @@ fn routes(
     // Stable, so that age and then the place in the route decide among equals.
     all.sort_by_key(|(file, _, entry)| (*file, Reverse(entry.host.len()), &entry.host, entry.rank));
     let entries = Vec::from_iter(all.iter().map(|(.., entry)| *entry));
-    let mut blocks = blocks::all(&entries, |port| http.contains(&port), objects);
+    let mut blocks = blocks::all(&entries, http, objects);
     blocks.sort_by_key(|block| block.before);
     let blocked = Vec::from_iter(
         blocks
@@ -191,8 +191,9 @@ fn routes(
         // The proxy refuses a route that has the same match as an earlier one.
         let mut taken = HashSet::new();
         folder.include("routes", &name, entries, |entry, text| {
-            let is_free =
-                |port: &&u16| http.contains(port) && taken.insert((&entry.host, &entry.conditions, **port));
+            let is_free = |port: &&u16| {
+                http.contains_key(port) && taken.insert((&entry.host, &entry.conditions, **port))
+            };
             write_route(entry, entry.ports.iter().filter(is_free).copied(), text);
         });
     }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellwether_config::check::{self, Place};
 use serde_json::json;
 
 use crate::gateway::Gateway;
@@ -20,8 +21,8 @@ const NO_NAME: &str = "default.invalid";
 pub(super) struct Listeners {
     /// The entries of `listeners`.
     pub(super) text: String,
-    /// The ports that take requests.
-    pub(super) http: BTreeSet<u16>,
+    /// The ports that take requests, each with the schemes that these can have.
+    pub(super) http: BTreeMap<u16, Vec<Place>>,
     pub(super) files: Vec<Attachment>,
     /// Names below a wildcard that verifies clients, with their ports. Their requests must not fall to its routes.
     pub(super) kept_apart: BTreeSet<(u16, String)>,
@@ -142,7 +143,9 @@ pub(super) fn write(gateway: &Gateway<'_>, parameters: &Parameters, shares: &[&S
             Family::Tls => with_tls(gateway, *number, port, &claims, &mut all.files),
         };
         if kind != PortKind::Tcp {
-            all.http.insert(*number);
+            let is_trusting = parameters.listener_keys(kind).contains_key("trusted_proxies");
+            let places = check::places_of(usize::from(*number), kind != PortKind::Http, is_trusting);
+            all.http.insert(*number, places.collect());
         }
         all.text += &format!("  port-{number}:\n    address: \":{number}\"\n");
         for (key, value) in parameters.listener_keys(kind) {

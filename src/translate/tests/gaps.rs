@@ -141,7 +141,9 @@ fn nothing_is_blocked_where_the_restriction_holds_or_its_service_is_out_of_reach
 }
 
 fn rule() -> impl Strategy<Value = Rule> {
-    const PATHS: [(&str, &str); 14] = [
+    const PATHS: [(&str, &str); 16] = [
+        (REGEX, "(?i)/a/b.*"),
+        (REGEX, r".*\.sql"),
         (PREFIX, "/"),
         (PREFIX, "/a"),
         (PREFIX, "/a/b"),

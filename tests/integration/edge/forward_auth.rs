@@ -123,7 +123,10 @@ clusters:
         ),
         ("request_headers: { set: { x-user: '{client_ip}' } }", false),
         ("request_headers: { set: { X-User: '{tls_peer}' } }", true),
-        ("allow: 10.0.0.0/8", false),
+        (
+            "request_headers: { set: { x-user: '{header:x-user} ({tls_peer})' } }",
+            false,
+        ),
         (
             "request_headers: { add: { x_user: '{tls_client_subject}' } }",
             true,
@@ -148,6 +151,38 @@ clusters:
             );
         }
     }
+}
+
+#[tokio::test]
+async fn the_authentication_and_limits_of_another_route_still_read_an_identity_header() {
+    let (app, login, keys) = (Upstream::named("app"), login_service(), Upstream::named("keys"));
+    let proxy = proxy(&format!(
+        "listeners: {{ web: 127.0.0.1:0 }}
+routes:
+  - {{ match: {{ path: /private }}, cluster: app, allow: {RULE} }}
+  - {{ match: {{ path: /keys }}, cluster: app, allow: {{ forward_auth: {{ cluster: keys }} }} }}
+  - {{ match: {{ path: /copy }}, cluster: app, request_headers: {{ set: {{ x-name: '{{header:x-user}}' }} }} }}
+  - {{ match: {{ path: /spare }}, cluster: gone, fallback: {{ cluster: app }} }}
+  - {{ cluster: app, rate_limit: {{ rate: 1/h, burst: 1, key: 'header:x-user' }} }}
+clusters: {{ app: {{ endpoints: [{}] }}, login: {{ endpoints: [{}] }}, keys: {{ endpoints: [{}] }}, gone: {{ endpoints: [] }} }}
+",
+        app.address(),
+        login.address(),
+        keys.address()
+    ))
+    .await;
+    for (path, user) in [
+        ("/keys", "a"),
+        ("/copy", "a"),
+        ("/spare", "a"),
+        ("/", "a"),
+        ("/", "b"),
+    ] {
+        let answer = get(&proxy, path, &format!("x-user: forged-{user}\r\n")).await;
+        assert_eq!(answer.status, 200, "{path} {user}");
+        assert!(!app.last().json().contains("forged"), "{path} {user}");
+    }
+    assert_eq!(keys.only().fields.get("x-user"), Some("forged-a"));
 }
 
 #[tokio::test]

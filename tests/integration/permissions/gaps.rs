@@ -49,6 +49,10 @@ fn a_restriction_below_a_route_that_takes_its_requests_is_refused() {
         ("path_prefix: /api", "path_regex: '^/api/(keys|users)$'"),
         ("path_regex: '^/api/.*$'", "path_prefix: /api/keys"),
         ("host: '*.example'", "host: admin.example"),
+        ("path_prefix: /api", "path_regex: '(?i)/api/admin.*'"),
+        ("path_regex: '(?i)/api.*'", "path_prefix: /API/admin"),
+        (r"path_regex: '^.*\.php$'", r"path_regex: '^.*/wp-config\.php$'"),
+        ("scheme: http", "path_prefix: /admin"),
     ] {
         for restriction in RESTRICTIONS {
             let (open, closed) = (route(above, "cluster: twin"), route(below, restriction));
@@ -60,6 +64,50 @@ fn a_restriction_below_a_route_that_takes_its_requests_is_refused() {
     errors(WEB, &["{ cluster: app, allow: 0.0.0.0/0 }", &admin], "E0637");
     let files = "{ match: { path_prefix: /private }, files: ., allow: 10.0.0.0/8 }";
     errors(WEB, &["{ files: . }", files], "E0637");
+}
+
+#[test]
+fn a_restriction_is_hidden_if_a_route_above_takes_it_on_each_listener() {
+    let start = "listeners: { old: 127.0.0.1:8080, new: 127.0.0.1:8081 }\n";
+    let (redirect, open) = (
+        "{ listeners: old, redirect: { port: 8081 } }",
+        "{ listeners: new, cluster: app }",
+    );
+    let admin = route("path_prefix: /admin", ALLOW);
+    errors(start, &[redirect, open, &admin], "E0637");
+    let (said, codes) = check(start, &[open, &admin]);
+    assert!(codes.is_empty() && said.contains("warning[W0649]"), "{said}");
+    let balanced = "listeners: { web: { address: 127.0.0.1:8080, trusted_proxies: 10.0.0.0/8 } }\n";
+    let by_scheme = [
+        route("scheme: http", "redirect: { scheme: https }"),
+        route("scheme: https", "cluster: app"),
+    ];
+    errors(balanced, &[&by_scheme[0], &by_scheme[1], &admin], "E0637");
+    errors(balanced, &[&by_scheme[0], &admin, &by_scheme[1]], "");
+}
+
+#[test]
+fn an_inherited_allow_counts_against_a_route_that_turns_it_off() {
+    let start = format!("{WEB}defaults: {{ route: {{ allow: 10.0.0.0/8 }} }}\n");
+    let (open, flawed) = (
+        "{ cluster: app, allow: off }",
+        route("path_prefix: /admin/*", "cluster: app"),
+    );
+    errors(&start, &[&flawed, open], "E0637");
+    errors(
+        &start,
+        &[open, &route("path_prefix: /admin", "cluster: app")],
+        "E0637",
+    );
+    errors(
+        &start,
+        &[
+            &flawed,
+            &route("path_prefix: /admin/help", "cluster: app, allow: off"),
+            SITE,
+        ],
+        "",
+    );
 }
 
 #[test]
@@ -76,6 +124,15 @@ fn a_hidden_restriction_that_fails_closed_stays_a_warning() {
         assert!(codes.is_empty() && said.contains("warning[W0501]"), "{said}");
     }
     errors(WEB, &[SITE, "{ direct_response: { status: 404 } }"], "");
+    errors(
+        WEB,
+        &[
+            &admin,
+            &route("path_regex: '(?i)/admin(/.*)?'", RESTRICTIONS[1]),
+            SITE,
+        ],
+        "",
+    );
     errors(WEB, &[&route("path: /admin", "cluster: app"), &admin, SITE], "");
     errors(
         WEB,
@@ -176,6 +233,8 @@ fn a_route_that_any_client_can_choose_above_a_restriction_gets_a_warning() {
         (route("host: beta.example", "cluster: app"), true),
         (route("headers: { x-canary: yes }", "cluster: other"), true),
         (route("method: GET", "cluster: app"), true),
+        (route(r"path_regex: '.*\.php'", "cluster: app"), true),
+        (route(r"path_regex: '/admin/.*\.css'", "cluster: app"), false),
         (route("host: blog.example", "cluster: other"), false),
         (route("host: beta.example", "cluster: app, allow: off"), false),
         (route("client_ip: 192.0.2.0/24", "cluster: app"), false),
@@ -244,6 +303,22 @@ fn a_route_behind_a_guarded_listener_must_name_its_listeners() {
         "",
     );
     errors(&listeners("", &format!("{tls} }}")), &[SITE], "");
+    errors(
+        &listeners("accept_from: 192.0.0.0/8", &by_source),
+        &[SITE],
+        "E0638",
+    );
+    errors(
+        &listeners("", &by_source),
+        &["{ cluster: app, allow: 192.0.2.0/25 }"],
+        "",
+    );
+    let (any, named) = (
+        format!("{tls}, {auth} }}"),
+        format!("{tls}, {} }}", auth.replace(" }", ", allowed_names: ada }")),
+    );
+    errors(&listeners(&any, &named), &[SITE], "E0638");
+    errors(&listeners(&any, &any), &[SITE], "");
 }
 
 #[tokio::test]

@@ -29,11 +29,21 @@ pub(crate) fn missed(
             && !(matches!(meant, Meant::Paths(_)) && list.has_path(restriction, path))
     };
     let own = samples::paths(&regex);
+    let places = list.places(rules, restriction);
+    let spans = |early: usize, late: usize| {
+        let (wide, narrow) = (list.places(rules, early), list.places(rules, late));
+        !narrow.is_empty() && narrow.iter().all(|place| wide.contains(place)) && rules.can_hide(early, late)
+    };
+    // A restriction whose list of listeners is empty may have been meant for any.
+    let meets = |taker: usize| {
+        let is_meant = |place| *meant == Meant::Without("listeners") || places.contains(&place);
+        list.places(rules, taker).into_iter().any(is_meant) && rules.can_meet(taker, restriction)
+    };
     (restriction + 1..list.conditions.len()).find_map(|taker| {
         let open = list.conditions[taker];
         let may_take = !chooses_clients(open)
             && overlap_but_for_path(open, &wanted)
-            && rules.meet(taker, restriction)
+            && meets(taker)
             && rules.opens(taker, restriction);
         if !may_take {
             return None;
@@ -42,7 +52,7 @@ pub(crate) fn missed(
             let conditions = list.conditions[earlier];
             earlier != restriction
                 && (covers_but_for_path(conditions, &wanted) || covers_but_for_path(conditions, open))
-                && (rules.spans(earlier, restriction) || rules.spans(earlier, taker))
+                && (spans(earlier, restriction) || spans(earlier, taker))
                 && list.has_path(earlier, path)
         };
         // A pattern such as `\.sql$` is also meant for the paths below a route's prefix.

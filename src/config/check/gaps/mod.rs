@@ -4,6 +4,7 @@
 //! requests of each gap, so the search knows nothing about files and diagnostics.
 
 mod hidden;
+mod inclusion;
 mod missed;
 mod samples;
 
@@ -14,12 +15,22 @@ use bellwether_route::{Pattern, PatternInput};
 
 pub(super) use self::hidden::hidden;
 pub(super) use self::missed::missed;
+pub(super) use self::samples::{is_plain, paths as sample_paths};
 use super::flaws::{self, Meant};
 use super::shadow::is_under;
 use crate::diagnostic::{Diagnostics, SourceFiles};
-use crate::route::RouteMatch;
+use crate::route::{RouteMatch, Scheme};
 use crate::table::{Cx, Lower as _};
 use crate::{ConfigReader, yaml};
+
+/// A listener or port, by a number of the caller's choice, and a scheme with which requests arrive there.
+pub type Place = (usize, Scheme);
+
+/// The places of a listener. A trusted load balancer can report either scheme.
+pub fn places_of(listener: usize, has_tls: bool, has_trusted_proxies: bool) -> impl Iterator<Item = Place> {
+    let schemes = [(Scheme::Http, !has_tls), (Scheme::Https, has_tls)].into_iter();
+    schemes.filter_map(move |(scheme, is_own)| (is_own || has_trusted_proxies).then_some((listener, scheme)))
+}
 
 /// What the search needs to know about a list besides its conditions. Entries are named by their indices.
 pub trait Rules {
@@ -29,11 +40,18 @@ pub trait Rules {
     /// True if the entry only refuses requests.
     fn refuses(&self, index: usize) -> bool;
 
-    /// True if `early` is in force wherever `late` is, such as on all of its listeners.
-    fn spans(&self, early: usize, late: usize) -> bool;
+    /// The places in which the entry is in force, whatever its conditions.
+    fn places(&self, index: usize) -> Vec<Place>;
 
-    /// True if both entries are in force in some place.
-    fn meet(&self, one: usize, other: usize) -> bool;
+    /// False if `late` applies to some requests although `early` matches them in the same place.
+    fn can_hide(&self, _early: usize, _late: usize) -> bool {
+        true
+    }
+
+    /// False if no proxy has both entries.
+    fn can_meet(&self, _one: usize, _other: usize) -> bool {
+        true
+    }
 
     /// True if `taker` lets requests through to what `restriction` protects, and asks less of them.
     fn opens(&self, taker: usize, restriction: usize) -> bool;
@@ -100,7 +118,16 @@ impl<'a> List<'a> {
         }
     }
 
-    fn has_path(&self, index: usize, path: &str) -> bool {
+    /// The places in which an entry can match.
+    fn places(&self, rules: &impl Rules, index: usize) -> Vec<Place> {
+        let mut places = rules.places(index);
+        places.retain(|(_, scheme)| {
+            (self.conditions[index].scheme.as_ref()).is_none_or(|own| own.value == *scheme)
+        });
+        places
+    }
+
+    pub(super) fn has_path(&self, index: usize, path: &str) -> bool {
         let conditions = self.conditions[index];
         match (&conditions.path, &conditions.path_prefix, &conditions.path_regex) {
             (Some(paths), ..) => paths.iter().any(|exact| exact.0 == path),

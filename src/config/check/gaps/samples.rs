@@ -11,7 +11,7 @@ const MAX_TEXTS: usize = 8;
 const MAX_LENGTH: usize = 1024;
 
 /// Those that go on below the shortest match come first, because a restriction covers other spellings of that match anyway.
-pub(super) fn paths(regex: &str) -> Vec<String> {
+pub(crate) fn paths(regex: &str) -> Vec<String> {
     let Some(hir) = parse(regex) else {
         return Vec::new();
     };
@@ -71,7 +71,7 @@ fn member(class: &Class) -> Option<char> {
 }
 
 /// True for a path that reaches the routes and the service as it is written.
-pub(super) fn is_plain(path: &str) -> bool {
+pub(crate) fn is_plain(path: &str) -> bool {
     path.bytes()
         .all(|byte| byte.is_ascii_graphic() && !b"%?#\\;".contains(&byte))
         && !path.contains("//")

@@ -55,6 +55,23 @@ fn regexes_tls_and_snippets_hold_for_the_host() {
 }
 
 #[test]
+fn an_allowlist_that_cannot_work_blocks_its_paths() {
+    let mut starred = ingress("starred", "b/admin/*", &[OFFICE]);
+    starred["spec"]["rules"][0]["http"]["paths"][0]["pathType"] = json!("ImplementationSpecific");
+    let edge = Edge::start([
+        ingress("api", "a/api(/|$)(.*)", &[("rewrite-target", "/$2")]),
+        ingress("admin", "a/api/admin", &[OFFICE]),
+        starred,
+        ingress("site", "b/", &[]),
+    ]);
+    edge.check("a/api/admin", &[], &[" 500 "]);
+    edge.check("a/api/orders", &[], &["get /orders "]);
+    edge.check("b/admin/users", &[], &[" 500 "]);
+    edge.check("b/orders", &[], &["get /orders "]);
+    edge.assert_faults(&["admin: RestrictionCannotWork", "starred: RestrictionCannotWork"]);
+}
+
+#[test]
 fn annotations_redirect() {
     let edge = Edge::start([
         with_tls(ingress(

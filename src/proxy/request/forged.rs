@@ -1,0 +1,56 @@
+//! Removes a client's own values of the headers that another route fills from a verified identity.
+//!
+//! That happens after the route's authentication and rate limits, which may read such a header as a credential or as a key, and
+//! before a template or a service can see it.
+
+use bellwether_headers::Headers;
+use bellwether_headers::spelling::is_alike;
+use bellwether_snapshot::{OtherSpelling, Route};
+use http::HeaderName;
+
+use super::Request;
+use super::cx::RequestCx;
+
+fn all(route: &Route) -> &[HeaderName] {
+    route.edge.as_ref().map_or(&[], |rules| &rules.forgeable)
+}
+
+/// An `allow` that fills the header has replaced the client's value itself.
+fn is_filled_by(route: &Route, name: &HeaderName) -> bool {
+    let rules = route
+        .edge
+        .iter()
+        .flat_map(|rules| rules.allow.as_deref().unwrap_or_default());
+    (rules.flat_map(|rule| rule.identity_headers())).any(|own| is_alike(own.as_ref(), name.as_ref()))
+}
+
+/// To be called once the request has passed all its routes.
+pub(super) fn remove(request: &Request<'_>, headers: &mut Headers) {
+    let further = request
+        .entered
+        .other_spelling
+        .as_deref()
+        .map_or(&[][..], OtherSpelling::further_routes);
+    let routes = || (further.iter().filter_map(|index| request.view.route(*index))).chain([request.route]);
+    for name in all(request.route) {
+        if !routes().any(|route| is_filled_by(route, name)) {
+            headers.remove_every_spelling(name);
+        }
+    }
+}
+
+/// A copy of the headers with only the values that the request's own route has verified; none if nothing can be forged.
+pub(super) fn without(request: &Request<'_>, headers: &Headers) -> Option<Headers> {
+    let mut names = all(request.route)
+        .iter()
+        .filter(|name| !is_filled_by(request.route, name))
+        .peekable();
+    names.peek()?;
+    let mut copy = headers.clone();
+    names.for_each(|name| copy.remove_every_spelling(name));
+    Some(copy)
+}
+
+pub(super) fn withhold_trailers(request: &Request<'_>, cx: &RequestCx) {
+    cx.replay.withhold_trailers(all(request.route));
+}
