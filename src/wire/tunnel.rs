@@ -51,6 +51,12 @@ pub struct ConnectionTunnel {
     read_error: Option<io::Error>,
 }
 
+/// Many programs close without TLS's `close_notify`, and a reset would destroy what their peer has yet to read. A sidecar does so
+/// only when it dies.
+fn is_orderly_end(error: &io::Error, io: &Io) -> bool {
+    error.kind() == io::ErrorKind::UnexpectedEof && !io.is_of_mesh()
+}
+
 impl Tunnel {
     /// Creates the end for a whole connection; `early` was read from it before the switch.
     pub fn stream(io: Io, early: Bytes) -> Self {
@@ -76,11 +82,7 @@ impl Tunnel {
                 SPARE.set(buffer);
                 Poll::Ready(match ready!(read) {
                     Ok(_) => Ok(bytes),
-                    // Many programs close without TLS's close_notify, and a reset would destroy what their peer has yet to
-                    // read. A sidecar does so only when it dies.
-                    Err(error) if error.kind() == io::ErrorKind::UnexpectedEof && !stream.io.is_of_mesh() => {
-                        Ok(None)
-                    }
+                    Err(error) if is_orderly_end(&error, &stream.io) => Ok(None),
                     Err(error) => Err(stream.read_error.insert(error).kind().into()),
                 })
             }
@@ -145,14 +147,25 @@ impl Tunnel {
 
     /// Reads the next bytes of a whole connection, and keeps them for the other side. False at its end.
     pub async fn read_ahead(&mut self) -> bool {
+        self.try_read_ahead().await.unwrap_or(false)
+    }
+
+    /// Like [`Self::read_ahead`], but tells an orderly end from an abort.
+    ///
+    /// # Errors
+    /// The peer has aborted the connection.
+    pub async fn try_read_ahead(&mut self) -> io::Result<bool> {
         let Self::Stream(stream) = self else {
-            return false;
+            return Ok(false);
         };
         poll_fn(|cx| {
             let mut early = BytesMut::from(std::mem::take(&mut stream.early));
             let read = tokio_util::io::poll_read_buf(Pin::new(&mut stream.io), cx, &mut early);
             stream.early = early.freeze();
-            read.map(|read| read.is_ok_and(|count| count > 0))
+            Poll::Ready(match ready!(read) {
+                Err(error) if is_orderly_end(&error, &stream.io) => Ok(false),
+                read => read.map(|count| count > 0),
+            })
         })
         .await
     }

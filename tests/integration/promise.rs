@@ -609,6 +609,28 @@ async fn the_message_of_a_client_that_has_closed_arrives_after_the_restart() {
 }
 
 #[tokio::test]
+async fn the_request_of_a_client_that_has_given_up_does_not_arrive_after_its_retry() {
+    let away = stopped().await;
+    let config = format!(
+        "listeners:\n  web: {{ address: 127.0.0.1:0, tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [\"{}\"] }}\n",
+        away.address()
+    );
+    let proxy = proxy(&config).await;
+    let mut client = Client::connect(proxy.web()).await;
+    client
+        .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nold")
+        .await;
+    has_been_refused(&proxy).await;
+    // The client's timeout.
+    tokio::time::sleep(Duration::from_millis(200)).await;
+    drop(client);
+    let back = start_at(away.address());
+    assert_eq!(ask(proxy.web(), "PUT", "/", "", b"new").await.status, 200);
+    proxy.logged(|line| line["reason"] == "client_closed").await;
+    assert_eq!(back.only().body, b"new");
+}
+
+#[tokio::test]
 async fn in_a_longer_outage_requests_do_not_wait() {
     let away = Upstream::refuses();
     let proxy = proxy(&to(&[away.address()])).await;

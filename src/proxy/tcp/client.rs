@@ -1,13 +1,14 @@
 //! The client of a connection that has to wait for its endpoint.
 //!
-//! A client may send a message and close at once, so its end is no reason to drop its bytes. The wait for a leader is the exception.
-//! It is long enough for a client to give up and send newer bytes on another connection, which its old ones would undo. The end
+//! A client that has given up may have sent newer bytes on another connection, which its old ones would undo. But a client may also
+//! send a message and close at once, because it expects no response. Only the silence before its end tells the two apart. The end
 //! comes behind all that the client has sent, so that is read ahead.
 
 use std::future::pending;
 use std::time::Duration;
 
 use bellwether_consistency::group::hold::HoldRefusal;
+use bellwether_core::{Moment, Reason};
 
 use bellwether_cluster::Cluster;
 use bellwether_cluster::connect::ConnectError;
@@ -22,6 +23,10 @@ const BUFFERED: u64 = 8 << 20;
 const LITTLE: u64 = 16 << 10;
 /// Time within which a kernel sends what it has held back.
 const CATCH_UP: Duration = Duration::from_millis(250);
+/// Shorter than the timeouts of clients, so one that closes so soon after its last byte has not waited for a response.
+const AT_ONCE: Duration = Duration::from_millis(25);
+/// Most bytes that are kept in order to see how a client ends.
+const WATCHED: u64 = 256 << 10;
 
 /// Whoever a connection to an endpoint is opened for.
 pub(super) trait Caller: WaitingClient {
@@ -37,16 +42,40 @@ pub(super) trait Caller: WaitingClient {
         false
     }
 
-    /// True if the client has closed during a wait, and nothing may be passed on for it.
+    /// Runs during a wait, and ends only if the client gives up.
+    async fn gives_up(&mut self, _: &Wheel) {
+        pending::<()>().await;
+    }
+
+    /// True if the client has closed during a wait in which [`Self::gives_up`] could not tell why.
     async fn has_given_up(&mut self, wheel: &Wheel) -> bool;
 }
 
 pub(super) struct Client<'a> {
-    pub(super) tunnel: &'a mut Tunnel,
-    /// True if its cluster has a leader.
-    pub(super) needs_order: bool,
-    /// True if it has had time to give up.
-    pub(super) has_waited: bool,
+    tunnel: &'a mut Tunnel,
+    /// True if it has had time to give up unobserved.
+    has_waited: bool,
+    sending: Sending,
+}
+
+/// What a client has been seen to do while it waits.
+#[derive(Clone, Copy)]
+enum Sending {
+    Unobserved,
+    /// It has not closed, and has sent nothing since then.
+    SilentSince(Moment),
+    /// It has closed right after its last byte.
+    Finished,
+}
+
+impl<'a> Client<'a> {
+    pub(super) const fn new(tunnel: &'a mut Tunnel) -> Self {
+        Self {
+            tunnel,
+            has_waited: false,
+            sending: Sending::Unobserved,
+        }
+    }
 }
 
 impl Caller for Client<'_> {
@@ -56,10 +85,24 @@ impl Caller for Client<'_> {
         Ok(io)
     }
 
+    async fn gives_up(&mut self, wheel: &Wheel) {
+        while self.kept() < WATCHED {
+            self.sending = match self.sending {
+                Sending::Unobserved => Sending::SilentSince(wheel.now()),
+                Sending::SilentSince(since) => match self.tunnel.try_read_ahead().await {
+                    Ok(true) => Sending::SilentSince(wheel.now()),
+                    Ok(false) if wheel.now().since(since) < AT_ONCE => Sending::Finished,
+                    Ok(false) | Err(_) => return,
+                },
+                Sending::Finished => break,
+            };
+        }
+        pending::<()>().await;
+    }
+
     /// Without a wait, it may close its half and expect a response.
     async fn has_given_up(&mut self, wheel: &Wheel) -> bool {
-        let has_waited = std::mem::take(&mut self.has_waited);
-        if !(has_waited && self.needs_order) || (self.kept() < LITTLE && !self.tunnel.may_have_closed()) {
+        if !std::mem::take(&mut self.has_waited) || (self.kept() < LITTLE && !self.tunnel.may_have_closed()) {
             return false;
         }
         let catch_up = async {
@@ -104,5 +147,21 @@ impl WaitingClient for Client<'_> {
     /// [`Self::has_given_up`] looks after all waits.
     fn has_left(&self) -> bool {
         false
+    }
+}
+
+/// Waits on behalf of a client.
+///
+/// # Errors
+/// The client has given up first.
+pub(super) async fn unless_given_up<T>(
+    client: &mut impl Caller,
+    wheel: &Wheel,
+    wait: impl Future<Output = T>,
+) -> Result<T, Reason> {
+    tokio::select! {
+        biased;
+        () = client.gives_up(wheel) => Err(Reason::ClientClosed),
+        result = wait => Ok(result),
     }
 }

@@ -7,8 +7,8 @@
 //! A byte stream cannot carry an error. So a connection that ends early is reset on both sides (`Leg`), so that no peer
 //! takes truncated data for complete, or a refusal for an empty response.
 //!
-//! Invariants: in a cluster with a leader, nothing is passed on for a client that has closed during a wait; a connection is
-//! counted and logged once, however it ends; it holds no snapshot while it lasts.
+//! Invariants: nothing is passed on for a client that has given up during a wait; a connection is counted and logged
+//! once, however it ends; it holds no snapshot while it lasts.
 
 mod attempt;
 mod client;
@@ -42,7 +42,7 @@ use crate::request::permit::{ConnectionPermit, RouteRefusal, Withdrawal};
 use crate::timeline::{LazyTimeline, PickFacts, noting_wait};
 use crate::worker::Worker;
 use attempt::Attempt;
-use client::{Caller, Client};
+use client::{Caller, Client, unless_given_up};
 use observer::ConnectionObserver;
 
 use bellwether_cluster::connect::ConnectError;
@@ -277,11 +277,7 @@ impl ConnectionCx {
         }
         let cluster = world.cluster(self.choose_cluster()?).ok_or(Reason::NoUpstream)?;
         check_overload(&self.worker, Priority::Normal)?;
-        let mut caller = Client {
-            tunnel: &mut client.tunnel,
-            needs_order: cluster.leadership.is_some(),
-            has_waited: false,
-        };
+        let mut caller = Client::new(&mut client.tunnel);
         let (io, connected) = self
             .connect(Arc::clone(cluster), &mut caller)
             .await
@@ -391,7 +387,7 @@ impl ConnectionCx {
             let picked = match (picked, last) {
                 (Ok(picked), _) => picked,
                 (Err(_), Some(last)) => {
-                    self.wait_for_return(&cluster, &mut retries, &mut waiting, last)
+                    self.wait_for_return(&cluster, &mut retries, &mut waiting, client, last)
                         .await?;
                     tried.clear();
                     continue;
@@ -529,6 +525,7 @@ impl ConnectionCx {
         cluster: &Cluster,
         retries: &mut RetryState<'_>,
         waiting: &mut Option<AwaitingReturn>,
+        client: &mut impl Caller,
         last: Reason,
     ) -> Result<(), Reason> {
         self.phase = Phase::Connect;
@@ -546,7 +543,7 @@ impl ConnectionCx {
                 .ok_or(last)?,
         );
         self.timeline.begin_wait(&self.worker, WaitKind::Restart);
-        wheel.sleep_until(wheel.now().plus(pause)).await;
+        unless_given_up(client, wheel, wheel.sleep_until(wheel.now().plus(pause))).await?;
         self.timeline.end_wait(&self.worker);
         Ok(())
     }
@@ -660,9 +657,13 @@ impl ConnectionCx {
             Some(entry) => (entry, None),
             None if client.goes_out_of_turn() => return Err(Reason::Overflow),
             None => {
-                client.begins_to_wait();
+                // The writes to a leader must keep their order, even those that expect no response.
+                if cluster.leadership.is_some() {
+                    client.begins_to_wait();
+                }
                 self.timeline.begin_wait(&self.worker, WaitKind::Queue);
-                let entry = admission.wait(Deadline::NEVER).await?;
+                let wheel = &self.worker.tools.wheel;
+                let entry = unless_given_up(client, wheel, admission.wait(Deadline::NEVER)).await??;
                 self.timeline.end_wait(&self.worker);
                 entry
             }
