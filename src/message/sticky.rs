@@ -1,6 +1,6 @@
-//! The cookie that keeps a client at one endpoint.
+//! The cookies that keep a client at one endpoint, and on one side of a weighted split.
 //!
-//! The value is `1.EXPIRY.INDEX.SIGNATURE`. The signature covers the cookie's name, the expiry and the endpoint's address,
+//! The value of the first is `1.EXPIRY.INDEX.SIGNATURE`. The signature covers the cookie's name, the expiry and the endpoint's address,
 //! so the cookie does not show the address. With configured keys, a client can also neither test a guess of it, nor choose an
 //! endpoint, nor stay longer. The index only saves a search.
 
@@ -81,6 +81,45 @@ impl StickyCookie {
         let tag = keys.signatures(&self.signed_text(expiry, address)).next()?;
         let signature = BASE64_URL_SAFE_NO_PAD.encode(&tag.as_ref()[..SIGNATURE]);
         scope.set_cookie(name, &format!("1.{expiry}.{index}.{signature}"), *ttl)
+    }
+}
+
+/// A client's random number, which is its key in every split with a sticky cluster.
+///
+/// The cookies for endpoints cannot say where a client belongs, because it also has those of clusters that it has left, or that
+/// other routes lead to. The number is too small to identify anybody.
+#[derive(Debug, Clone, Copy)]
+pub struct Lot(u16);
+
+impl Lot {
+    const COOKIE: &str = "__bellwether_split";
+    /// A year. The cookie is never renewed, so it has to outlast the sessions.
+    const SECONDS: u64 = 365 * 24 * 3600;
+
+    /// The lot for a random number.
+    #[must_use]
+    pub const fn new(draw: u64) -> Self {
+        Self((draw >> 48) as u16)
+    }
+
+    /// Finds the lot in the `Cookie` lines of a request.
+    #[must_use]
+    pub fn read(lines: &[HeaderValue]) -> Option<Self> {
+        let mut pairs = lines.iter().flat_map(|line| cookie::pairs(line.as_bytes()));
+        let value = pairs.find_map(|pair| cookie::value(pair, Self::COOKIE))?;
+        std::str::from_utf8(value).ok()?.parse().ok().map(Self)
+    }
+
+    /// Value of `Set-Cookie`.
+    #[must_use]
+    pub fn issue(self, scope: CookieScope) -> Option<HeaderValue> {
+        scope.set_cookie(Self::COOKIE, &self.0.to_string(), Self::SECONDS)
+    }
+
+    /// Key for the split.
+    #[must_use]
+    pub fn key(self) -> u64 {
+        self.0.into()
     }
 }
 

@@ -70,13 +70,18 @@ impl WeightedSplit {
 
     /// Choice for the hash of a key: the same for the same key as long as weights and names stay.
     pub fn by_key(&self, key: u64) -> usize {
+        self.by_key_among(key, self.choices.len())
+    }
+
+    /// The same among the first `count` choices.
+    pub fn by_key_among(&self, key: u64, count: usize) -> usize {
         let score = |choice: &WeightedChoice| {
             // Uniform in (0, 1]: 53 bits of a mix of key and name.
             let uniform = ((mix(key ^ choice.name) >> 11) + 1) as f64 / (1u64 << 53) as f64;
             // An exponential clock with rate `weight`: the first to ring wins with probability weight / total.
             -uniform.ln() / f64::from(choice.weight)
         };
-        (0..)
+        (0..count)
             .zip(&self.choices)
             .filter(|(_, choice)| choice.weight > 0)
             .min_by(|(_, a), (_, b)| score(a).total_cmp(&score(b)))

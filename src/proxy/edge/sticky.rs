@@ -6,6 +6,7 @@ use http::HeaderValue;
 
 use crate::request::cx::RequestCx;
 use bellwether_cluster::Cluster;
+use bellwether_message::sticky::Lot;
 
 /// Index of the endpoint that the cookie names.
 pub(crate) fn endpoint(cx: &mut RequestCx, cluster: &Cluster) -> Option<usize> {
@@ -14,6 +15,17 @@ pub(crate) fn endpoint(cx: &mut RequestCx, cluster: &Cluster) -> Option<usize> {
     let seconds = cx.worker.since_epoch(cx.started).as_secs();
     edge.sticky = cookie.read(&edge.cookies, addresses, &cx.view.snapshot.session_keys, seconds);
     Some(edge.sticky?.index)
+}
+
+/// The lot of the client. A new client draws one, and gets it in a cookie.
+pub(crate) fn lot(cx: &mut RequestCx) -> Option<Lot> {
+    let scope = cx.cookie_scope(cx.edge.as_ref()?.scheme);
+    let edge = cx.edge.as_mut()?;
+    Some(Lot::read(&edge.cookies).unwrap_or_else(|| {
+        let lot = Lot::new(cx.worker.rng.borrow_mut().next_u64());
+        edge.edits.cookies.extend(lot.issue(scope));
+        lot
+    }))
 }
 
 /// Number that tells requests of different clients or for different pages apart.

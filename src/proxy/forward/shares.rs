@@ -4,19 +4,20 @@ use bellwether_core::Reason;
 use bellwether_message::request_field::RequestValues;
 
 use crate::cache;
+use crate::edge::sticky;
 use crate::forward::attempts;
 use crate::forward::response_head::ClientResponse;
 use crate::request::Request;
 use crate::request::cx::RequestCx;
-use bellwether_cluster::Endpoint;
 use bellwether_headers::Headers;
 use bellwether_route::{WeightedSplit, first_hash};
 use bellwether_snapshot::shares::{Share, Shares};
 use bellwether_snapshot::{ClusterId, Target};
 
-/// Index of the share of a request: by its key, else by its sticky cookie, else at random. `clusters` are those of the first shares.
+/// Index of the share of a request: by its key, else by the client if a cluster is sticky, else at random. `clusters` are those of
+/// the first shares.
 pub(crate) fn choose(
-    cx: &RequestCx,
+    cx: &mut RequestCx,
     split: &WeightedSplit,
     clusters: &[ClusterId],
     key: Option<u64>,
@@ -26,35 +27,20 @@ pub(crate) fn choose(
     }
     let drawn = split.by_draw(cx.worker.rng.borrow_mut().next_u64());
     // A status gets its share of all requests, with or without a cookie.
-    match drawn < clusters.len() {
-        true => with_session(cx, split, clusters).unwrap_or(drawn),
-        false => drawn,
+    if drawn >= clusters.len() || !divides_sessions(cx, split, clusters) {
+        return drawn;
     }
+    sticky::lot(cx).map_or(drawn, |lot| split.by_key_among(lot.key(), clusters.len()))
 }
 
-/// Index of the first cluster for which the client has a sticky cookie, and which can serve it.
-fn with_session(cx: &RequestCx, split: &WeightedSplit, clusters: &[ClusterId]) -> Option<usize> {
-    let cookies = Some(&cx.edge.as_ref()?.cookies).filter(|cookies| !cookies.is_empty())?;
-    let snapshot = &cx.view.snapshot;
+/// True if several clusters have a weight, and one of them is sticky.
+fn divides_sessions(cx: &RequestCx, split: &WeightedSplit, clusters: &[ClusterId]) -> bool {
     let mut in_use = (clusters.iter().enumerate())
         .filter(|(index, _)| split.share(*index) > 0.0)
-        .filter_map(|(index, id)| Some((index, snapshot.cluster(*id)?)));
-    // If only some clusters kept their clients, those would collect all clients in time.
-    if in_use
-        .clone()
-        .any(|(_, cluster)| cluster.settings.sticky.is_none())
-    {
-        return None;
-    }
-    let now = cx.worker.since_epoch(cx.started).as_secs();
-    in_use.find_map(|(index, cluster)| {
-        let (cookie, endpoints) = (cluster.settings.sticky.as_ref()?, &cluster.endpoints);
-        let addresses = endpoints.iter().map(|endpoint| &*endpoint.label);
-        let named = cookie.read(cookies, addresses, &snapshot.session_keys, now)?;
-        let can_serve =
-            cluster.keeps_its_clients(named.index, cx.started) || endpoints.iter().any(Endpoint::is_usable);
-        can_serve.then_some(index)
-    })
+        .filter_map(|(_, id)| cx.view.snapshot.cluster(*id));
+    cx.edge.is_some()
+        && in_use.clone().any(|cluster| cluster.settings.sticky.is_some())
+        && in_use.nth(1).is_some()
 }
 
 /// Chooses a share, and treats the request as that says.

@@ -1,6 +1,6 @@
 //! Sticky cookies.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::get;
 use crate::support::eventually_async;
@@ -147,34 +147,55 @@ async fn without_keys_every_proxy_accepts_the_cookie() {
     assert_eq!(reached(&other, "").await, "ab");
 }
 
+/// Name of the endpoint that serves a browser, which keeps all cookies.
+async fn browse(proxy: &Proxy, path: &str, jar: &mut BTreeMap<String, String>) -> String {
+    let cookies: Vec<String> = jar
+        .iter()
+        .map(|(name, value)| format!("{name}={value}"))
+        .collect();
+    let answer = get(proxy, path, &format!("cookie: {}\r\n", cookies.join("; "))).await;
+    for line in answer.fields.all("set-cookie") {
+        let (name, value) = line.split(';').next().unwrap().split_once('=').unwrap();
+        jar.insert(name.to_owned(), value.to_owned());
+    }
+    answer.text()
+}
+
 #[tokio::test]
-async fn a_client_stays_in_its_weighted_cluster_while_that_has_a_weight() {
+async fn weights_divide_the_clients_whichever_clusters_they_have_visited() {
     let (a, b) = (Upstream::named("a"), Upstream::named("b"));
-    let split = |weights: &str, sticky: &str| {
+    let split = |weights: &str| {
         format!(
-            "listeners: {{ web: '127.0.0.1:0' }}\nroutes: [{{ weighted_clusters: {{ {weights} }} }}]\nclusters:\n  \
-             a: {{ endpoints: ['{}'], sticky: true }}\n  b: {{ endpoints: ['{}'], sticky: {sticky} }}\n",
+            "listeners: {{ web: '127.0.0.1:0' }}\n\
+             routes: [{{ match: {{ path: /assets }}, cluster: a }}, {{ weighted_clusters: {{ {weights} }} }}]\n\
+             clusters:\n  a: {{ endpoints: ['{}'], sticky: true }}\n  b: {{ endpoints: ['{}'], sticky: true }}\n",
             a.address(),
             b.address()
         )
     };
-    let proxy = proxy(&split("a: 1, b: 0", "true")).await;
-    let cookie = cookie_of(&proxy, "a").await;
-    for (weights, sticky, is_kept) in [
-        ("a: 1, b: 99", "true", true),
+    let proxy = proxy(&split("a: 1")).await;
+    let mut jars = vec![BTreeMap::new(); 60];
+    let mut before = BTreeSet::new();
+    for (weights, expected) in [
+        ("a: 1, b: 0", 0..=0),
+        ("a: 1, b: 1", 10..=50),
         (
-            "a: 1, b: { weight: 99, request_headers: { set: { x-b: b } } }",
-            "true",
-            true,
+            "a: 1, b: { weight: 2, request_headers: { set: { x-b: b } } }",
+            20..=59,
         ),
-        ("a: 0, b: 99", "true", false),
-        ("a: 1, b: 99", "off", false),
+        ("a: 1, b: 99", 50..=60),
+        ("a: 0, b: 1", 60..=60),
     ] {
-        proxy.reload(&split(weights, sticky)).await;
-        assert_eq!(
-            reached(&proxy, &cookie).await == "a",
-            is_kept,
-            "{weights} {sticky}"
-        );
+        proxy.reload(&split(weights)).await;
+        let mut at_b = BTreeSet::new();
+        for (client, jar) in jars.iter_mut().enumerate() {
+            let side = browse(&proxy, "/", jar).await;
+            assert_eq!(browse(&proxy, "/assets", jar).await, "a");
+            assert_eq!(browse(&proxy, "/", jar).await, side, "{weights}");
+            at_b.extend((side == "b").then_some(client));
+        }
+        assert!(expected.contains(&at_b.len()), "{weights}: {}", at_b.len());
+        assert!(at_b.is_superset(&before), "{weights}");
+        before = at_b;
     }
 }

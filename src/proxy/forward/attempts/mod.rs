@@ -684,7 +684,7 @@ impl<'a> Forwarding<'a> {
 #[inline]
 pub(crate) fn choose_cluster(
     request: &Request<'_>,
-    cx: &RequestCx,
+    cx: &mut RequestCx,
     target: &Target,
     headers: &Headers,
 ) -> Result<ClusterId, Reason> {
