@@ -23,6 +23,7 @@ mod failure;
 pub mod file_aliases;
 pub mod files;
 pub mod guard;
+pub mod identities;
 mod listener;
 pub mod memory;
 pub mod mesh;
@@ -107,6 +108,8 @@ pub struct Snapshot {
     pub access_files: Arc<access_files::AccessFiles>,
     /// The files that the proxy reads or writes, which no route may serve.
     pub own_files: Arc<own_files::OwnFiles>,
+    /// The headers that routes fill from a verified identity.
+    pub identities: Arc<[identities::IdentityHeader]>,
     /// Settings of the overload guard; none if it is off.
     pub overload: Option<OverloadSettings>,
     /// Store that the proxies of the fleet share; none if they share nothing.

@@ -29,6 +29,7 @@ impl Snapshot {
             hash: Arc::clone(&self.hash),
             mask: Arc::clone(&self.mask),
             own_files: Arc::clone(&self.own_files),
+            identities: Arc::clone(&self.identities),
             called: self.called.clone(),
             overload: self.overload,
             session_keys: Arc::clone(&self.session_keys),

@@ -124,6 +124,11 @@ impl<'a> IdentityHeaders<'a> {
         self.names(|_, by| by.hosts.contains_key(listener))
     }
 
+    /// Each header, with the clusters that trust it.
+    pub fn with_clusters(&self) -> impl Iterator<Item = (HeaderName, impl Iterator<Item = &str>)> {
+        (self.trusted.iter()).filter_map(|(name, by)| Some((name.parse().ok()?, by.clusters.iter().copied())))
+    }
+
     fn names(&self, is_wanted: impl Fn(&str, &TrustedBy<'_>) -> bool) -> Box<[HeaderName]> {
         let wanted = self.trusted.iter().filter(|(name, by)| is_wanted(name, by));
         wanted.filter_map(|(name, _)| name.parse().ok()).collect()

@@ -32,6 +32,8 @@ pub(crate) struct EdgeRequest {
     pub(crate) admitted_by: usize,
     /// Headers that say who the client is: from claims and the login service, or for the login service.
     pub(crate) identity: HeaderMap,
+    /// The headers before any identity header was removed. Splits and hashes may use the client's value as their key.
+    pub(crate) as_sent: Option<Headers>,
     /// Lines of `Proxy-Authorization`, which end at this proxy and at its login services.
     pub(crate) proxy_credentials: Vec<HeaderValue>,
     /// Lines of `Cookie`, if the route can lead to a sticky cluster.
@@ -84,6 +86,7 @@ impl EdgeRequest {
                 && list::weight(headers, header::ACCEPT, "text/html").is_some_and(|weight| weight > 0.0),
             scheme,
             user: None,
+            as_sent: None,
             admitted_by: 0,
             share: None,
             values: RequestValues::default(),
@@ -125,6 +128,7 @@ impl EdgeRequest {
     pub(crate) fn for_same_request(&self) -> Self {
         Self {
             user: self.user.clone(),
+            as_sent: self.as_sent.clone(),
             identity: self.identity.clone(),
             proxy_credentials: self.proxy_credentials.clone(),
             cookies: self.cookies.clone(),

@@ -25,18 +25,43 @@ fn is_filled_by(route: &Route, name: &HeaderName) -> bool {
 }
 
 /// To be called once the request has passed all its routes.
-pub(super) fn remove(request: &Request<'_>, headers: &mut Headers) {
+pub(super) fn remove(request: &Request<'_>, cx: &mut RequestCx, headers: &mut Headers) {
+    for name in all(request.route) {
+        if is_from_client(request, name, headers) {
+            if let Some(edge) = &mut cx.edge {
+                edge.as_sent.get_or_insert_with(|| headers.clone());
+            }
+            headers.remove_every_spelling(name);
+        }
+    }
+    remove_before_shared_endpoints(request, headers);
+}
+
+/// The part of [`remove`] that also concerns a route without any step of its own.
+#[inline]
+pub(super) fn remove_before_shared_endpoints(request: &Request<'_>, headers: &mut Headers) {
+    let (route, snapshot) = (request.route, &request.view.snapshot);
+    for identity in snapshot.identities.iter() {
+        let name = &identity.name;
+        if is_from_client(request, name, headers)
+            && !(route.request_headers.replaced()).any(|own| is_alike(own.as_ref(), name.as_ref()))
+            && identity.is_trusted_behind(route, snapshot)
+        {
+            headers.remove_every_spelling(name);
+        }
+    }
+}
+
+/// True if the request has this header, and none of its routes has filled it.
+fn is_from_client(request: &Request<'_>, name: &HeaderName, headers: &Headers) -> bool {
     let further = request
         .entered
         .other_spelling
         .as_deref()
         .map_or(&[][..], OtherSpelling::further_routes);
-    let routes = || (further.iter().filter_map(|index| request.view.route(*index))).chain([request.route]);
-    for name in all(request.route) {
-        if !routes().any(|route| is_filled_by(route, name)) {
-            headers.remove_every_spelling(name);
-        }
-    }
+    let mut routes = (further.iter().filter_map(|index| request.view.route(*index))).chain([request.route]);
+    headers.lines().any(|line| is_alike(line.name, name.as_ref()))
+        && !routes.any(|route| is_filled_by(route, name))
 }
 
 /// A copy of the headers with only the values that the request's own route has verified; none if nothing can be forged.

@@ -76,7 +76,7 @@ impl<'a> Request<'a> {
             query: self.entered.query(),
             route: &self.route.name,
             tls_peer: cx.tls_peer(),
-            headers,
+            headers: (cx.edge.as_ref().and_then(|edge| edge.as_sent.as_ref())).unwrap_or(headers),
         }
     }
 }

@@ -106,6 +106,7 @@ async fn answer(
         return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));
     }
     admit::admit(&request, cx, headers)?;
+    forged::remove_before_shared_endpoints(&request, headers);
     attempts::attempts(&request, cx, target, headers)
         .await
         .map(ClientResponse::Forwarded)
@@ -206,7 +207,7 @@ async fn act(
         let step = admit::remaining_limits(request, cx);
         Box::pin(fleet::ask_limits(request, cx, shared, step, headers)).await?;
     }
-    forged::remove(request, headers);
+    forged::remove(request, cx, headers);
     if let Some(reason) = shed {
         return Box::pin(answer_shed(request, cx, headers, reason)).await;
     }

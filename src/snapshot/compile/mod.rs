@@ -61,6 +61,7 @@ pub use samples::sample_requests;
 pub use workload::Workload;
 
 use crate::access_files::{AccessKind, NamedFiles};
+use crate::identities::IdentityHeader;
 use crate::own_files::OwnFiles;
 use crate::{
     Certificates, ClusterId, OverloadSettings, Snapshot, StateStore, allow, guard, listener, mesh,
@@ -328,6 +329,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             called: None,
             access_files: cx.access_files.all(),
             own_files: Arc::new(own_files),
+            identities: IdentityHeader::all(document),
             overload: overload(document),
             fleet: cx.fleet,
             raft: cx.raft,

@@ -92,6 +92,47 @@ async fn a_client_that_another_entry_admits_cannot_choose_its_identity() {
 }
 
 #[tokio::test]
+async fn an_identity_header_is_removed_before_a_discovered_endpoint_and_still_keys_a_split() {
+    let (app, other, login) = (Upstream::named("app"), Upstream::named("other"), login_service());
+    let config = |timeout: &str| {
+        format!(
+            "listeners: {{ web: 127.0.0.1:0 }}
+routes:
+  - {{ name: private, match: {{ host: a.example }}, cluster: app, allow: {{ forward_auth: {{ cluster: login, copy: x-user }} }} }}
+  - {{ name: found, match: {{ host: test.example, path: /found }}, cluster: found, timeout: {timeout} }}
+  - {{ name: unrelated, match: {{ host: test.example, path: /unrelated }}, cluster: other }}
+  - {{ name: split, match: {{ host: test.example }}, weighted_clusters: {{ app: 1, other: 1 }}, split_key: 'header:x-user' }}
+clusters:
+  app: {{ endpoints: [{}] }}
+  found: {{ discovery: {{ file: {{ path: endpoints.yaml }} }} }}
+  other: {{ endpoints: [{}] }}
+  login: {{ endpoints: [{}] }}
+",
+            app.address(),
+            other.address(),
+            login.address()
+        )
+    };
+    let start = crate::support::proxy::Start::new(&config("9s"));
+    let proxy = start
+        .file("endpoints.yaml", &format!("['{}']", app.address()))
+        .start()
+        .await;
+    for timeout in ["8s", "7s"] {
+        assert_eq!(get(&proxy, "/found", "x_user: forged\r\n").await.text(), "app");
+        assert!(!app.last().json().contains("forged"));
+        proxy.reload(&config(timeout)).await;
+    }
+    get(&proxy, "/unrelated", "x-user: eve\r\n").await;
+    assert_eq!(other.last().fields.get("x-user"), Some("eve"));
+    let side = get(&proxy, "/", "x-user: forged\r\n").await.text();
+    for _ in 0..20 {
+        assert_eq!(get(&proxy, "/", "x-user: forged\r\n").await.text(), side);
+    }
+    assert!(!(app.last().json() + &other.last().json()).contains("forged"));
+}
+
+#[tokio::test]
 async fn an_identity_header_is_removed_on_all_routes_that_share_a_host_cluster_or_endpoint() {
     let (app, other, login) = (Upstream::named("app"), Upstream::named("other"), login_service());
     let config = |filling: &str| {
