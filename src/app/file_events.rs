@@ -52,8 +52,8 @@ pub(super) struct Subscriber {
 
 #[derive(Debug, Default)]
 struct Writes {
-    /// For each file, the time of the first write since it was last closed.
-    open_since: BTreeMap<PathBuf, Instant>,
+    /// For each file, the times of the first and the latest write since it was last closed.
+    open_since: BTreeMap<PathBuf, (Instant, Instant)>,
     was_closed: bool,
 }
 
@@ -61,7 +61,7 @@ impl Subscriber {
     /// True if a writer has begun within [`WRITER_PATIENCE`], and has not closed its file yet.
     pub(super) fn has_open_writer(&self) -> bool {
         let writes = self.writes.lock();
-        (writes.open_since.values()).any(|since| since.elapsed() < WRITER_PATIENCE)
+        (writes.open_since.values()).any(|(first, _)| first.elapsed() < WRITER_PATIENCE)
     }
 
     /// True if a writer has closed or replaced a file since the last call.
@@ -76,10 +76,13 @@ impl Subscriber {
         if is_complete || event.intersects(EventMask::DELETE | EventMask::MOVED_FROM) {
             writes.open_since.retain(|file, _| !file.starts_with(path));
         } else if event.contains(EventMask::MODIFY) {
-            writes
-                .open_since
-                .entry(path.to_owned())
-                .or_insert_with(Instant::now);
+            let now = Instant::now();
+            let (first, latest) = writes.open_since.entry(path.to_owned()).or_insert((now, now));
+            // A change such as `truncate` has no close, and must not use up the patience for the next writer.
+            if now - *latest >= WRITER_PATIENCE {
+                *first = now;
+            }
+            *latest = now;
         }
         drop(writes);
         self.pending.notify_one();
@@ -350,6 +353,17 @@ mod tests {
                 .await
                 .is_err()
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_write_without_a_close_does_not_use_up_the_patience_for_the_next_writer() {
+        let subscriber = Subscriber::default();
+        for _ in 0..2 {
+            subscriber.wake(Path::new("/file"), EventMask::MODIFY);
+            assert!(subscriber.has_open_writer());
+            tokio::time::advance(WRITER_PATIENCE).await;
+            assert!(!subscriber.has_open_writer());
+        }
     }
 
     #[test]
