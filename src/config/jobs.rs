@@ -499,8 +499,11 @@ fn replace_variables(text: &str, ours: impl Fn(&str) -> Option<String>) -> Strin
 /// The condition of `match` for a path with `*`, `{name}` or `:name`, as other proxies write patterns.
 #[must_use]
 pub(crate) fn path_pattern(path: &str) -> Option<(&'static str, String)> {
-    let is_name =
-        |part: &str| part.len() > 1 && part.starts_with(':') || part.starts_with('{') && part.ends_with('}');
+    // `{a,b}` is a shell's list of alternatives.
+    let is_braced = |part: &str| {
+        part.starts_with('{') && part.ends_with('}') && (part.contains(':') || !part.contains(','))
+    };
+    let is_name = |part: &str| part.len() > 1 && part.starts_with(':') || is_braced(part);
     let is_regex = |path: &str| {
         [".*", ".+", "]+", "]*", "\\"]
             .iter()

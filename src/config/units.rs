@@ -1152,6 +1152,11 @@ impl Scalar for Method {
     }
     fn parse(text: &str) -> Result<Self, InvalidText> {
         let refuse = |label: Advice| InvalidText::new("E0305", format!("`{text}` is not a method"), label);
+        if text.trim().contains([',', ' ']) {
+            return Err(refuse(
+                "write several methods as a list, such as `[GET, POST]`".into(),
+            ));
+        }
         let Ok(method) = Self::from_bytes(text.as_bytes()) else {
             return Err(refuse(advice!("write for example " Sample("GET"))));
         };
@@ -1420,6 +1425,14 @@ impl Scalar for UrlPath {
                 "E0316",
                 format!("`{text}` is not a path"),
                 advice!("write " Replace("/{bare}")).or_say(""),
+            ));
+        }
+        if text.contains(" /") {
+            let label = "write several paths as a list, such as `[/admin, /internal]`, and a space within a path as `%20`";
+            return Err(InvalidText::new(
+                "E0316",
+                format!("`{text}` is not a path"),
+                label,
             ));
         }
         if let Some(at) = text.find(|c: char| c.is_ascii_control() || c == ' ' || c == '#') {

@@ -89,6 +89,18 @@ fn of_text(draft: &Draft, problem: &Diagnostic) -> Option<Vec<TextEdit>> {
     })
 }
 
+/// The list for a condition that has several values in one text, such as `GET,POST`.
+fn as_list(place: &TreePlace<'_>) -> Option<String> {
+    place.inside("route.match")?;
+    let words = place
+        .node
+        .text()?
+        .split([',', ' '])
+        .filter(|word| !word.is_empty());
+    let words: Vec<_> = words.map(flow::scalar).collect();
+    (words.len() > 1).then(|| format!("[{}]", words.join(", ")))
+}
+
 /// Edits that keep what the file says.
 fn corrections(
     problem: &Diagnostic,
@@ -119,6 +131,9 @@ fn corrections(
             renamed(problem, place)
                 .map(|edit| edit.guess_unless(place.inside("route").is_none() && equivalence::holds(place))),
         ],
+        "E0305" | "E0306" | "E0316" if let Some(list) = as_list(place) => {
+            vec![Some(place.set(&list).guess())]
+        }
         "E0305" => vec![
             place
                 .node

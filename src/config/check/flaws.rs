@@ -396,9 +396,10 @@ impl Flaws {
         for (key, entry) in conditions(matched) {
             let (name, condition) = (entry.name.to_ascii_lowercase(), &entry.value);
             let wants_absence = condition.present.as_ref().is_some_and(|present| !present.value);
+            let wants_zero = condition.exact.as_ref().is_some_and(|exact| exact.value == "0");
             let escaped = (condition.exact.iter().chain(&condition.prefix)).find(|text| has_escape(text));
             let (message, at, help) = match (key, name.as_str(), escaped) {
-                ("headers", "content-length", _) if !wants_absence => (
+                ("headers", "content-length", _) if !wants_absence && !wants_zero => (
                     "a request can have a body without `content-length`",
                     entry.name.span,
                     "use `max_body_size`, which limits every body",
@@ -497,8 +498,14 @@ fn placeholders_as_regex(path: &str) -> String {
     while let Some(next) = rest.next() {
         match next {
             '<' | '[' | '{' => {
-                _ = rest.find(|end| matches!(end, '>' | ']' | '}'));
-                regex += "[^/]+";
+                let inner: String =
+                    (rest.by_ref().take_while(|end| !matches!(end, '>' | ']' | '}'))).collect();
+                if next == '{' && inner.contains(',') && !inner.contains(':') {
+                    let words = Vec::from_iter(inner.split(',').map(regex::escape));
+                    regex.extend(["(?:", &words.join("|"), ")"]);
+                } else {
+                    regex += "[^/]+";
+                }
             }
             '^' => {}
             '(' | '|' | ')' if has_alternatives => regex.push(next),

@@ -197,11 +197,15 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
                     guard.words(),
                     closed.value
                 );
+                // A certificate authority cannot pass any guard.
+                let mut paths = route.matches.path_prefix.iter().flat_map(|paths| paths.iter());
+                let is_for_acme = paths.any(|path| path.0.starts_with("/.well-known/acme-challenge"));
+                let meant = if is_for_acme { open } else { closed };
                 let problem = Diagnostic::error("E0638", message)
                     .at(clip(out, route.span), "a route without `listeners` applies to all inbound listeners")
                     .also(at, "this guards only its own listener")
                     .help(advice!(
-                        "add " Add("listeners: {}", flow::scalar(closed)) " to the route, or list every listener that should serve it"
+                        "add " Add("listeners: {}", flow::scalar(meant)) " to the route, or list every listener that should serve it"
                     ));
                 out.push(problem);
             }

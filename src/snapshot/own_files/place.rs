@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use crate::file_aliases::COPIES;
 
-/// What the proxy and SQLite append to the name of a file for their drafts, journals and further records.
-const COMPANIONS: [&str; 6] = ["new", "leaders", "origins", "wal", "shm", "journal"];
+/// What the proxy and SQLite append to the name of a file for their drafts, journals and further records, and log rotation for its archives.
+const COMPANIONS: [&str; 8] = ["new", "leaders", "origins", "wal", "shm", "journal", "xz", "bz2"];
 /// Extensions of the files in the folder of `replicate.late`.
 const OF_QUEUES: [&str; 6] = ["db", "db-wal", "db-shm", "db-journal", "turn", "next"];
 
@@ -73,7 +73,7 @@ fn is_companion(ending: &str) -> bool {
         return ending.is_empty();
     };
     let is_known = |word: &str| COMPANIONS.contains(&word) || word.bytes().all(|byte| byte.is_ascii_digit());
-    words.rsplit('.').next() == Some("lock") || words.split(['.', '-']).all(is_known)
+    words.rsplit('.').next() == Some("lock") || words.split(['.', '-', '_']).all(is_known)
 }
 
 #[cfg(test)]
@@ -90,7 +90,7 @@ mod tests {
             ),
             (
                 Place::Output("/a/state".into()),
-                "state state.leaders.new state-wal state.a1.lock state.2.gz state-2026-01-31",
+                "state state.leaders.new state-wal state.a1.lock state.2.gz state.3.xz state-2026-01-31_08",
                 "state.html states state-2026.html b/state",
             ),
             (Place::Queues("/a".into()), "b.db b.db-wal", "b.html b/c.db"),

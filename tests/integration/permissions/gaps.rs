@@ -346,3 +346,38 @@ async fn a_gap_stops_a_start_and_leaves_the_running_configuration_in_force() {
         assert!(Start::new(&config(routes)).fail().await.stderr.contains("E0637"));
     }
 }
+
+#[test]
+fn the_advice_for_several_values_keeps_them_all() {
+    for (conditions, advice) in [
+        ("path_prefix: /admin /staff", "path_prefix: [/admin, /staff]"),
+        ("path_prefix: '/{admin,staff}'", "takes `/admin"),
+        ("method: 'GET,POST'", "method: [GET, POST]"),
+        ("host: 'a.example, b.example'", "host: [a.example, b.example]"),
+    ] {
+        let (said, codes) = check(WEB, &[&route(conditions, ALLOW), SITE]);
+        assert!(!codes.is_empty() && said.contains(advice), "{said}");
+    }
+}
+
+#[test]
+fn a_rule_about_empty_bodies_is_accepted() {
+    let empty = route(
+        "headers: { content-length: '0' }",
+        "direct_response: { status: 400 }",
+    );
+    errors(WEB, &[&empty, SITE], "");
+}
+
+#[test]
+fn a_route_for_acme_challenges_is_sent_to_the_open_listener() {
+    let start =
+        "listeners: { open: 127.0.0.1:8080, closed: { address: 127.0.0.1:8081, accept_from: 10.0.0.0/8 } }\n";
+    for (path, advice) in [
+        ("/.well-known/acme-challenge", "`listeners: open`"),
+        ("/api", "`listeners: closed`"),
+    ] {
+        let (said, codes) = check(start, &[&route(&format!("path_prefix: {path}"), "cluster: app")]);
+        assert!(codes == "E0638" && said.contains(advice), "{said}");
+    }
+}
