@@ -9,6 +9,7 @@ pub mod active_breaker;
 mod backups;
 mod bulkhead;
 pub mod connect;
+mod dialogue;
 pub mod drill;
 pub mod endpoint;
 mod endpoint_breakers;

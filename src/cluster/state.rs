@@ -44,6 +44,8 @@ pub struct ClusterState {
     pub(super) any_out: AtomicBool,
     /// Number of requests that wait for an endpoint to accept connections again.
     awaiting_return: AtomicU32,
+    /// Whether the service responds on TCP connections.
+    pub dialogue: super::dialogue::Dialogue,
     /// True if the breaker of any endpoint may refuse.
     pub(super) any_shut: AtomicBool,
     /// Time in nanoseconds at which an endpoint last joined or recovered.

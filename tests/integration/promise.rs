@@ -631,6 +631,39 @@ async fn the_request_of_a_client_that_has_given_up_does_not_arrive_after_its_ret
 }
 
 #[tokio::test]
+async fn a_service_that_never_responds_gets_the_message_of_a_client_that_lingers() {
+    use tokio::io::AsyncReadExt;
+    let away = stopped().await;
+    let config = format!(
+        "listeners:\n  web: {{ address: 127.0.0.1:0, tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [\"{}\"] }}\n",
+        away.address()
+    );
+    let proxy = proxy(&config).await;
+    for (message, pause) in [("first", 0), ("second", 200)] {
+        let mut client = Client::connect(proxy.web()).await;
+        client.send(message).await;
+        tokio::time::sleep(Duration::from_millis(pause)).await;
+        drop(client);
+        let collector = tokio::net::TcpListener::bind(away.address())
+            .await
+            .expect("it is free");
+        let mut received = String::new();
+        let collect = async {
+            // The proxy's test connections carry nothing.
+            while received.is_empty() {
+                let (mut stream, _) = collector.accept().await.expect("a connection");
+                _ = stream.read_to_string(&mut received).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(10), collect)
+            .await
+            .expect(message);
+        assert_eq!(received, message);
+        proxy.logged(|line| line["bytes_in"] == message.len()).await;
+    }
+}
+
+#[tokio::test]
 async fn in_a_longer_outage_requests_do_not_wait() {
     let away = Upstream::refuses();
     let proxy = proxy(&to(&[away.address()])).await;

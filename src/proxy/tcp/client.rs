@@ -1,14 +1,14 @@
 //! The client of a connection that has to wait for its endpoint.
 //!
 //! A client that has given up may have sent newer bytes on another connection, which its old ones would undo. But a client may also
-//! send a message and close at once, because it expects no response. Only the silence before its end tells the two apart. The end
-//! comes behind all that the client has sent, so that is read ahead.
+//! send a message and close because it expects no response. That is so if the service never responds, or if the client has not even
+//! waited for it. The end comes behind all that the client has sent, so that is read ahead.
 
 use std::future::pending;
 use std::time::Duration;
 
 use bellwether_consistency::group::hold::HoldRefusal;
-use bellwether_core::{Moment, Reason};
+use bellwether_core::Moment;
 
 use bellwether_cluster::Cluster;
 use bellwether_cluster::connect::ConnectError;
@@ -26,7 +26,7 @@ const CATCH_UP: Duration = Duration::from_millis(250);
 /// Shorter than the timeouts of clients, so one that closes so soon after its last byte has not waited for a response.
 const AT_ONCE: Duration = Duration::from_millis(25);
 /// Most bytes that are kept in order to see how a client ends.
-const WATCHED: u64 = 256 << 10;
+const WATCHED: u64 = 1 << 20;
 
 /// Whoever a connection to an endpoint is opened for.
 pub(super) trait Caller: WaitingClient {
@@ -42,18 +42,16 @@ pub(super) trait Caller: WaitingClient {
         false
     }
 
-    /// Runs during a wait, and ends only if the client gives up.
-    async fn gives_up(&mut self, _: &Wheel) {
-        pending::<()>().await;
-    }
+    /// Observes the client during a wait, for as long as there is something to see.
+    async fn watch(&mut self, _: &Wheel) {}
 
-    /// True if the client has closed during a wait in which [`Self::gives_up`] could not tell why.
-    async fn has_given_up(&mut self, wheel: &Wheel) -> bool;
+    /// True if the client has closed during a wait, and nothing may be passed on for it.
+    async fn has_given_up(&mut self, cluster: &Cluster, wheel: &Wheel) -> bool;
 }
 
 pub(super) struct Client<'a> {
     tunnel: &'a mut Tunnel,
-    /// True if it has had time to give up unobserved.
+    /// True if it has had time to give up.
     has_waited: bool,
     sending: Sending,
 }
@@ -62,10 +60,13 @@ pub(super) struct Client<'a> {
 #[derive(Clone, Copy)]
 enum Sending {
     Unobserved,
-    /// It has not closed, and has sent nothing since then.
+    /// It has sent nothing since then.
     SilentSince(Moment),
     /// It has closed right after its last byte.
     Finished,
+    /// It has closed after a silence.
+    ClosedLater,
+    Aborted,
 }
 
 impl<'a> Client<'a> {
@@ -85,24 +86,35 @@ impl Caller for Client<'_> {
         Ok(io)
     }
 
-    async fn gives_up(&mut self, wheel: &Wheel) {
+    async fn watch(&mut self, wheel: &Wheel) {
         while self.kept() < WATCHED {
             self.sending = match self.sending {
                 Sending::Unobserved => Sending::SilentSince(wheel.now()),
                 Sending::SilentSince(since) => match self.tunnel.try_read_ahead().await {
                     Ok(true) => Sending::SilentSince(wheel.now()),
                     Ok(false) if wheel.now().since(since) < AT_ONCE => Sending::Finished,
-                    Ok(false) | Err(_) => return,
+                    Ok(false) => Sending::ClosedLater,
+                    Err(_) => Sending::Aborted,
                 },
-                Sending::Finished => break,
+                Sending::Finished | Sending::ClosedLater | Sending::Aborted => break,
             };
         }
-        pending::<()>().await;
     }
 
     /// Without a wait, it may close its half and expect a response.
-    async fn has_given_up(&mut self, wheel: &Wheel) -> bool {
-        if !std::mem::take(&mut self.has_waited) || (self.kept() < LITTLE && !self.tunnel.may_have_closed()) {
+    async fn has_given_up(&mut self, cluster: &Cluster, wheel: &Wheel) -> bool {
+        let expects_no_response = match self.sending {
+            Sending::Aborted => return true,
+            Sending::Finished => true,
+            Sending::Unobserved | Sending::SilentSince(_) | Sending::ClosedLater => {
+                cluster.state.dialogue.is_one_way()
+            }
+        };
+        // The writes to a leader must keep their order, even those that expect no response.
+        if !std::mem::take(&mut self.has_waited)
+            || (expects_no_response && cluster.leadership.is_none())
+            || (self.kept() < LITTLE && !self.tunnel.may_have_closed())
+        {
             return false;
         }
         let catch_up = async {
@@ -150,18 +162,16 @@ impl WaitingClient for Client<'_> {
     }
 }
 
-/// Waits on behalf of a client.
-///
-/// # Errors
-/// The client has given up first.
-pub(super) async fn unless_given_up<T>(
-    client: &mut impl Caller,
-    wheel: &Wheel,
-    wait: impl Future<Output = T>,
-) -> Result<T, Reason> {
+/// Waits on behalf of a client, and observes it meanwhile.
+pub(super) async fn watching<T>(client: &mut impl Caller, wheel: &Wheel, wait: impl Future<Output = T>) -> T {
+    client.begins_to_wait();
+    let watch = async {
+        client.watch(wheel).await;
+        pending().await
+    };
     tokio::select! {
         biased;
-        () = client.gives_up(wheel) => Err(Reason::ClientClosed),
-        result = wait => Ok(result),
+        never = watch => never,
+        result = wait => result,
     }
 }

@@ -42,7 +42,7 @@ use crate::request::permit::{ConnectionPermit, RouteRefusal, Withdrawal};
 use crate::timeline::{LazyTimeline, PickFacts, noting_wait};
 use crate::worker::Worker;
 use attempt::Attempt;
-use client::{Caller, Client, unless_given_up};
+use client::{Caller, Client, watching};
 use observer::ConnectionObserver;
 
 use bellwether_cluster::connect::ConnectError;
@@ -401,7 +401,7 @@ impl ConnectionCx {
                 tried.push(u32::try_from(index).unwrap_or(u32::MAX));
                 continue;
             }
-            if client.has_given_up(wheel).await {
+            if client.has_given_up(&cluster, wheel).await {
                 placement.iter_mut().for_each(|placement| placement.skip());
                 return Err(Reason::ClientClosed);
             }
@@ -543,7 +543,7 @@ impl ConnectionCx {
                 .ok_or(last)?,
         );
         self.timeline.begin_wait(&self.worker, WaitKind::Restart);
-        unless_given_up(client, wheel, wheel.sleep_until(wheel.now().plus(pause))).await?;
+        watching(client, wheel, wheel.sleep_until(wheel.now().plus(pause))).await;
         self.timeline.end_wait(&self.worker);
         Ok(())
     }
@@ -657,13 +657,9 @@ impl ConnectionCx {
             Some(entry) => (entry, None),
             None if client.goes_out_of_turn() => return Err(Reason::Overflow),
             None => {
-                // The writes to a leader must keep their order, even those that expect no response.
-                if cluster.leadership.is_some() {
-                    client.begins_to_wait();
-                }
                 self.timeline.begin_wait(&self.worker, WaitKind::Queue);
                 let wheel = &self.worker.tools.wheel;
-                let entry = unless_given_up(client, wheel, admission.wait(Deadline::NEVER)).await??;
+                let entry = watching(client, wheel, admission.wait(Deadline::NEVER)).await?;
                 self.timeline.end_wait(&self.worker);
                 entry
             }
@@ -695,6 +691,10 @@ impl ConnectionCx {
         let reason = match ended {
             TunnelEnd::Finished => {
                 (client.whole, leg.whole) = (true, true);
+                let carried = self.carried.get();
+                if carried.up > 0 && carried.down == 0 {
+                    connected.cluster.state.dialogue.only_listened();
+                }
                 connected.held.finish();
                 self.phase = Phase::Done;
                 return Ok(());

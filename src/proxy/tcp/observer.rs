@@ -109,6 +109,9 @@ impl TunnelObserver for ConnectionObserver<'_> {
 
     fn moved(&mut self, carried: Carried) {
         let before = self.carried.replace(carried);
+        if before.down == 0 && carried.down > 0 {
+            self.cluster.state.dialogue.responded();
+        }
         let (metrics, worker) = (&self.cluster.metrics, self.worker.id);
         metrics.bytes(worker, Direction::Sent, carried.up - before.up);
         metrics.bytes(worker, Direction::Received, carried.down - before.down);

@@ -78,7 +78,7 @@ impl Caller for SessionCaller<'_> {
         self.is_idle
     }
 
-    async fn has_given_up(&mut self, _: &Wheel) -> bool {
+    async fn has_given_up(&mut self, _: &Cluster, _: &Wheel) -> bool {
         self.has_left()
     }
 }
