@@ -200,9 +200,9 @@ impl<'a> Lookup<'a> {
         let edits = self.request.route.request_edits(edge.share);
         let is_sent = |line: &HeaderLine<'_>| !edits.replaced().any(|name| line.is(name));
         let has_header = || {
-            headers
-                .lines()
-                .any(|line| names_credentials(&line) && is_sent(&line))
+            // A header that has been removed as forgeable may still choose the endpoint.
+            let as_sent = edge.as_sent.iter().flat_map(Headers::lines);
+            (headers.lines().chain(as_sent)).any(|line| names_credentials(&line) && is_sent(&line))
         };
         match has_logged_in || has_certificate || has_header() {
             true => Audience::Credentialed,

@@ -66,13 +66,15 @@ fn is_from_client(request: &Request<'_>, name: &HeaderName, headers: &Headers) -
 
 /// A copy of the headers with only the values that the request's own route has verified; none if nothing can be forged.
 pub(super) fn without(request: &Request<'_>, headers: &Headers) -> Option<Headers> {
-    let mut names = all(request.route)
-        .iter()
-        .filter(|name| !is_filled_by(request.route, name))
-        .peekable();
-    names.peek()?;
+    if all(request.route).is_empty() && request.view.snapshot.identities.is_empty() {
+        return None;
+    }
     let mut copy = headers.clone();
+    let names = all(request.route)
+        .iter()
+        .filter(|name| !is_filled_by(request.route, name));
     names.for_each(|name| copy.remove_every_spelling(name));
+    remove_before_shared_endpoints(request, &mut copy);
     Some(copy)
 }
 

@@ -100,10 +100,13 @@ async fn an_identity_header_is_removed_before_a_discovered_endpoint_and_still_ke
 routes:
   - {{ name: private, match: {{ host: a.example }}, cluster: app, allow: {{ forward_auth: {{ cluster: login, copy: x-user }} }} }}
   - {{ name: found, match: {{ host: test.example, path: /found }}, cluster: found, timeout: {timeout} }}
+  - {{ name: cached, match: {{ host: test.example, path: /cached }}, cluster: app, cache: {{ ttl: 1m }} }}
+  - {{ name: spare, match: {{ host: test.example, path: /spare }}, cluster: empty, retry: off, fallback: {{ cluster: found }} }}
   - {{ name: unrelated, match: {{ host: test.example, path: /unrelated }}, cluster: other }}
   - {{ name: split, match: {{ host: test.example }}, weighted_clusters: {{ app: 1, other: 1 }}, split_key: 'header:x-user' }}
 clusters:
   app: {{ endpoints: [{}] }}
+  empty: {{ endpoints: [127.0.0.1:9] }}
   found: {{ discovery: {{ file: {{ path: endpoints.yaml }} }} }}
   other: {{ endpoints: [{}] }}
   login: {{ endpoints: [{}] }}
@@ -118,11 +121,23 @@ clusters:
         .file("endpoints.yaml", &format!("['{}']", app.address()))
         .start()
         .await;
+    proxy.ready().await;
     for timeout in ["8s", "7s"] {
-        assert_eq!(get(&proxy, "/found", "x_user: forged\r\n").await.text(), "app");
-        assert!(!app.last().json().contains("forged"));
+        for path in ["/found", "/spare"] {
+            assert_eq!(
+                get(&proxy, path, "x_user: forged\r\n").await.text(),
+                "app",
+                "{path} before {timeout}"
+            );
+            assert!(!app.last().json().contains("forged"), "{path}");
+        }
         proxy.reload(&config(timeout)).await;
     }
+    let before = app.requests();
+    for user in ["x-user: ada\r\n", "x-user: eve\r\n"] {
+        get(&proxy, "/cached", user).await;
+    }
+    assert_eq!(app.requests(), before + 2, "the header may choose the endpoint");
     get(&proxy, "/unrelated", "x-user: eve\r\n").await;
     assert_eq!(other.last().fields.get("x-user"), Some("eve"));
     let side = get(&proxy, "/", "x-user: forged\r\n").await.text();
