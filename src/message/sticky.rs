@@ -84,7 +84,7 @@ impl StickyCookie {
     }
 }
 
-/// A client's random number, which is its key in every split with a sticky cluster.
+/// A client's random number, which is its key in every split between sticky clusters.
 ///
 /// The cookies for endpoints cannot say where a client belongs, because it also has those of clusters that it has left, or that
 /// other routes lead to. The number is too small to identify anybody.

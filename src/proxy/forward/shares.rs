@@ -14,7 +14,7 @@ use bellwether_route::{WeightedSplit, first_hash};
 use bellwether_snapshot::shares::{Share, Shares};
 use bellwether_snapshot::{ClusterId, Target};
 
-/// Index of the share of a request: by its key, else by the client if a cluster is sticky, else at random. `clusters` are those of
+/// Index of the share of a request: by its key, else by the client if the clusters are sticky, else at random. `clusters` are those of
 /// the first shares.
 pub(crate) fn choose(
     cx: &mut RequestCx,
@@ -33,13 +33,14 @@ pub(crate) fn choose(
     sticky::lot(cx).map_or(drawn, |lot| split.by_key_among(lot.key(), clusters.len()))
 }
 
-/// True if several clusters have a weight, and one of them is sticky.
+/// True if several clusters have a weight, and all of them are sticky. Other clients must get no cookie, which would keep their
+/// requests from caches.
 fn divides_sessions(cx: &RequestCx, split: &WeightedSplit, clusters: &[ClusterId]) -> bool {
     let mut in_use = (clusters.iter().enumerate())
         .filter(|(index, _)| split.share(*index) > 0.0)
         .filter_map(|(_, id)| cx.view.snapshot.cluster(*id));
     cx.edge.is_some()
-        && in_use.clone().any(|cluster| cluster.settings.sticky.is_some())
+        && in_use.clone().all(|cluster| cluster.settings.sticky.is_some())
         && in_use.nth(1).is_some()
 }
 
