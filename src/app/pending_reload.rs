@@ -67,18 +67,14 @@ impl ReloadRequests {
 /// because it begins anew with each configuration, and is not the only cause of reloads.
 #[derive(Default)]
 pub(super) struct ConfigWriters {
-    files: BTreeSet<PathBuf>,
     events: FileEvents,
     pub(super) waiting: Option<ReloadRequests>,
 }
 
 impl ConfigWriters {
-    /// Follows these files from now on. **Blocks** if they are other ones than before.
-    pub(super) fn follow(&mut self, files: BTreeSet<PathBuf>) {
-        if files != self.files {
-            self.events.follow(&files);
-            self.files = files;
-        }
+    /// Follows these files from now on, wherever their links lead now. **Blocks**.
+    pub(super) fn follow(&mut self, files: &BTreeSet<PathBuf>) {
+        self.events.follow(files);
     }
 
     /// True if one of the files may be half written.

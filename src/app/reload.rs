@@ -607,7 +607,7 @@ impl Supervisor {
             .filter(|_| plan.runtime.watch);
         self.tasks
             .config_writers
-            .follow(config.clone().cloned().collect());
+            .follow(&config.clone().cloned().collect());
         let certificates = plan.certificates.iter().flat_map(Certificates::files);
         let wanted: [(_, BTreeSet<_>); 2] = [
             (Watched::Config, config.cloned().collect()),
