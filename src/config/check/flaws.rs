@@ -199,7 +199,7 @@ impl Flaws {
 
     /// Wildcards and regexes in paths, which are compared literally.
     fn path_patterns(&mut self, matched: &RouteMatch) {
-        for (path, below) in paths(matched) {
+        for (path, below) in paths(matched).filter(|(path, _)| !is_list(&path.0)) {
             let Some((key, mut value)) = jobs::path_pattern(&path.0) else {
                 continue;
             };
@@ -275,7 +275,9 @@ impl Flaws {
 
     /// The path syntax of other programs, for which there is no translation.
     fn foreign_paths(&mut self, matched: &RouteMatch) {
-        for (path, below) in paths(matched).filter(|(path, _)| jobs::path_pattern(&path.0).is_none()) {
+        for (path, below) in
+            paths(matched).filter(|(path, _)| is_list(&path.0) || jobs::path_pattern(&path.0).is_none())
+        {
             let (message, help, regex) = if is_list(&path.0) {
                 let items = path.0.split([',', '|', ' ']).filter(|item| item.starts_with('/'));
                 (

@@ -199,7 +199,10 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
                 );
                 // A certificate authority cannot pass any guard.
                 let mut paths = route.matches.path_prefix.iter().flat_map(|paths| paths.iter());
-                let is_for_acme = paths.any(|path| path.0.starts_with("/.well-known/acme-challenge"));
+                let is_for_acme = paths.any(|path| {
+                    path.0.trim_end_matches('/') == "/.well-known"
+                        || path.0.starts_with("/.well-known/acme-challenge")
+                });
                 let meant = if is_for_acme { open } else { closed };
                 let problem = Diagnostic::error("E0638", message)
                     .at(clip(out, route.span), "a route without `listeners` applies to all inbound listeners")

@@ -352,6 +352,7 @@ fn the_advice_for_several_values_keeps_them_all() {
     for (conditions, advice) in [
         ("path_prefix: /admin /staff", "path_prefix: [/admin, /staff]"),
         ("path_prefix: '/{admin,staff}'", "takes `/admin"),
+        ("path: '/admin/*,/staff/*'", "several paths as a list"),
         ("method: 'GET,POST'", "method: [GET, POST]"),
         ("host: 'a.example, b.example'", "host: [a.example, b.example]"),
     ] {
