@@ -1,4 +1,4 @@
-//! The routes that block the [gaps](crate::gaps) of one Gateway.
+//! The routes that block the [`gaps`] of one Gateway.
 
 use std::collections::hash_map::{Entry as Slot, HashMap};
 use std::collections::{BTreeMap, HashSet};
