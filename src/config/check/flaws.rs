@@ -1,7 +1,7 @@
 //! Conditions that match less than their author seems to mean, each with what was meant.
 //!
 //! A mistake in the condition of an ordinary route shows at once, because the requests do not arrive, so it gets a hint. The same
-//! mistake in a restriction shows nowhere. It gets a warning (W0645), or an error if [it leaves a gap](super::gaps).
+//! mistake in a restriction shows nowhere. It gets a warning (W0645), or an error if [it leaves a gap](mod@super::gaps).
 
 use regex_syntax::hir::{Hir, HirKind};
 

@@ -1,4 +1,4 @@
-//! E0636 and E0637: restrictions that [leave a gap](super::gaps) in the routes or in the `caller_rules` of a configuration.
+//! E0636 and E0637: restrictions that [leave a gap](mod@super::gaps) in the routes or in the `caller_rules` of a configuration.
 
 use bellwether_core::spiffe;
 
