@@ -60,20 +60,22 @@ fn is_from_client(request: &Request<'_>, name: &HeaderName, headers: &Headers) -
         .as_deref()
         .map_or(&[][..], OtherSpelling::further_routes);
     let mut routes = (further.iter().filter_map(|index| request.view.route(*index))).chain([request.route]);
-    headers.lines().any(|line| is_alike(line.name, name.as_ref()))
-        && !routes.any(|route| is_filled_by(route, name))
+    is_sent(name, headers) && !routes.any(|route| is_filled_by(route, name))
 }
 
-/// A copy of the headers with only the values that the request's own route has verified; none if nothing can be forged.
+fn is_sent(name: &HeaderName, headers: &Headers) -> bool {
+    headers.lines().any(|line| is_alike(line.name, name.as_ref()))
+}
+
+/// A copy of the headers with only the values that the request's own route has verified; none if it has no others.
 pub(super) fn without(request: &Request<'_>, headers: &Headers) -> Option<Headers> {
-    if all(request.route).is_empty() && request.view.snapshot.identities.is_empty() {
-        return None;
-    }
+    let of_route = all(request.route).iter();
+    let of_snapshot = (request.view.snapshot.identities.iter()).map(|identity| &identity.name);
+    let is_unverified = |name: &&HeaderName| !is_filled_by(request.route, name);
+    let mut unverified = of_route.clone().chain(of_snapshot).filter(is_unverified);
+    unverified.find(|name| is_sent(name, headers))?;
     let mut copy = headers.clone();
-    let names = all(request.route)
-        .iter()
-        .filter(|name| !is_filled_by(request.route, name));
-    names.for_each(|name| copy.remove_every_spelling(name));
+    (of_route.filter(is_unverified)).for_each(|name| copy.remove_every_spelling(name));
     remove_before_shared_endpoints(request, &mut copy);
     Some(copy)
 }
