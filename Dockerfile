@@ -7,7 +7,7 @@
 #
 # The base images are arguments, so that a mirror or images made by hand serve too; deploy/docker/build-without-daemon.sh
 # builds this file without Docker.
-ARG RUST_IMAGE=rust:1.95-bookworm
+ARG RUST_IMAGE=rust:1.100-bookworm
 
 FROM ${RUST_IMAGE} AS build
 ARG PROFILE=release

@@ -26,6 +26,10 @@ else
 fi
 cargo clippy --workspace --all-targets --locked -- -D warnings
 
+step "the proxy compiles by itself"
+# The other members of the workspace turn on further features of its dependencies.
+cargo check --locked
+
 step "the quick tests reuse the build of cargo run"
 features() { cargo tree --locked --edges "$1" --prefix none --format '{p} {f}' | sed 's/ (\*)$//' | sort -u; }
 if comm -23 <(features normal,build) <(features normal,build,dev) | grep .; then
@@ -35,7 +39,7 @@ fi
 
 step "Python types"
 # One file a run, because scripts in different folders share names.
-git ls-files '*.py' ':!tests' | grep -vxFf ci/untyped.txt |
+{ git ls-files '*.py' ':!tests' && git ls-files 'tests/versions/*.py'; } | grep -vxFf ci/untyped.txt |
     PYTHONPATH=target/mypy xargs -n 1 python3 -m mypy --config-file ci/mypy.ini
 
 step "supply chain"

@@ -4,6 +4,8 @@
 #   ci/test.sh          The quick tests: the proxy on real sockets. They need no root, install nothing, and reuse the build of `cargo run`.
 #   ci/test.sh --all    Adds the tests in tests/not-quick.txt and those of the other crates, and installs the servers that they need.
 #   ci/test.sh --rest   Runs only what --all adds.
+#
+# With BELLWETHER_ONE_BUILD=1, the quick tests use the build of --rest instead, which saves compiling the proxy twice.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
@@ -27,7 +29,9 @@ with_cargo() {
 quick() {
     local name skipped=()
     for name in "${not_quick[@]}"; do skipped+=(--skip "$name"); done
-    if have_nextest; then
+    if have_nextest && [ -n "${BELLWETHER_ONE_BUILD:-}" ]; then
+        with_nextest --workspace --filterset 'package(=bellwether)' -- "${skipped[@]}"
+    elif have_nextest; then
         with_nextest -- "${skipped[@]}"
     else
         # Without nextest, all tests share one process and its limit of open files.

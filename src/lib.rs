@@ -37,7 +37,8 @@
 //!   standard output. Relative paths begin in the working directory.
 //! - Its messages are `tracing` events. Your subscriber decides their level and format, and the executable's masking of secrets in log
 //!   lines does not apply.
-//! - Load shedding measures the whole process, including your own memory and descriptors.
+//! - Load shedding counts the descriptors of the whole process. The proxy cannot tell its memory from yours, so a shortage of memory
+//!   only shrinks its cache, unless you set `runtime.overload.max_memory`, which applies to the whole process.
 //! - [`Proxy::shutdown`] skips `runtime.drain.min` and `wait_for_app`, because your program chooses the moment.
 
 mod library;

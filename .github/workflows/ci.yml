@@ -15,7 +15,7 @@ jobs:
     timeout-minutes: 120
     container:
       # The image in which release.yml builds the executables.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests that need namespaces are skipped without --privileged. A zero-downtime upgrade leaves a process without a parent, which
       # --init reaps when it exits. PostgreSQL and Chromium use shared memory, of which Docker allows only 64 MiB by default.
       options: --privileged --init --shm-size 1g

@@ -32,7 +32,7 @@ jobs:
     timeout-minutes: 180
     container:
       # Its C library is the oldest with which the executables run, and goes into the images.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # buildah needs --privileged, and --init reaps the proxy that the test of a package upgrade leaves without a parent.
       options: --privileged --init
     steps:

@@ -10,6 +10,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/systems"))
 sys.path += [str(Path(__file__).resolve().parents[1] / folder) for folder in ("common", "compare")]
 sys.path.append(str(Path(__file__).resolve().parents[2] / "tests/day"))
 
+import busy_primary
 import costs
 import five_drivers
 import freshness
@@ -33,6 +34,7 @@ PARTS = {
     "primary": primary.measure,
     "memory": lambda lab, options: costs.measure(lab, costs.memory, options.quick),
     "barrier": lambda lab, options: costs.measure(lab, costs.barrier, options.quick),
+    "busy-primary": lambda lab, options: costs.measure(lab, busy_primary.measure, options.quick),
     "pool-clients": lambda lab, options: pool.clients.measure(lab, options.quick),
     "pool-cpu": pool.cpu.measure,
     "pool-server": pool.server.measure,

@@ -8,6 +8,7 @@ The control finds the primary as is commonly done, by a health check that each n
 """
 
 import asyncio
+import math
 import random
 import signal
 import time
@@ -110,15 +111,15 @@ async def run(lab, source):
     await asyncio.sleep(BETWEEN)
     postgres.agents[old].signal(signal.SIGCONT)
     lab.note("it wakes up")
-    await asyncio.sleep(AFTER)
-    # If the old one leads again, it does so from then on.
-    final, back = await settled(postgres)
+    # If Patroni gives the key back, the old one rightly leads again from the time at which it demotes the new one.
+    woken = demoted = time.monotonic()
+    while (asked := time.monotonic()) < woken + AFTER:
+        if await asyncio.to_thread(postgres.role, new) == "primary":
+            demoted = asked
+        await asyncio.sleep(0.05)
+    final = await settled(postgres)
+    back = demoted if final == old else math.inf
     remarks = []
-    if source and not await asyncio.to_thread(proxy.leader, "db"):
-        remarks.append("Patroni gave the key back to the old primary; nobody was written to until an operator accepted that")
-        await asyncio.to_thread(proxy.ask, "/api/v1/leaders/db/accept-epoch", "POST")
-        await proxy.steady("db")
-        await asyncio.sleep(2)
     until.set()
     # Writes that are still held end with their patience.
     await working
@@ -148,11 +149,10 @@ async def run(lab, source):
 
 
 async def settled(postgres):
-    """Who leads when only one says so, and goes on saying so; and since when."""
+    """Who leads when only one says so, and goes on saying so."""
     while True:
         leads = await postgres.primary()
-        since = time.monotonic()
         await asyncio.sleep(3)
         said = await asyncio.to_thread(lambda: [number for number in postgres.numbers if postgres.role(number) == "primary"])
         if said == [leads]:
-            return leads, since
+            return leads

@@ -113,7 +113,7 @@ pub(super) async fn index(State(context): State<Arc<AdminContext>>) -> Response 
         config_hash: Arc::clone(&snapshot.hash),
         ready: context.readiness.is_ready(),
         draining: context.readiness.is_draining(),
-        waiting_for: context.readiness.missing(),
+        waiting_for: context.readiness.waiting_for(),
         connections: snapshot.listeners.iter().map(|l| l.metrics.connections()).sum(),
         requests_in_flight: routes.sum::<u64>() + snapshot.unrouted.in_flight(),
         paths: PATHS,

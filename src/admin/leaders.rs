@@ -360,7 +360,7 @@ fn why(leadership: &Leadership, state: &GroupState, names: &MemberAddresses<'_>,
                 .to_owned()
         }
         GroupPhase::Conflict => {
-            "several members claim to be the leader in the same epoch (split brain)".to_owned()
+            "several members claim to be the leader (split brain), and nothing shows which one is right".to_owned()
         }
         GroupPhase::Fenced => {
             let regression = state.regression().map(ToString::to_string);

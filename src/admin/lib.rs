@@ -125,7 +125,6 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/tap", get(tap::tap))
         .route("/explain", post(operate::explain))
         .route("/explain/sql", post(postgres::explain))
-        .route("/cache/purge", post(cache::purge))
         .route("/reload", post(operate::reload))
         .route("/log", get(inspect::log).put(operate::log))
         .merge(order_routes(context));
@@ -169,6 +168,7 @@ fn order_routes(context: &Arc<AdminContext>) -> Router<Arc<AdminContext>> {
         .route("/leaders/{cluster}/move", post(leaders::hand_over))
         .route("/leaders/{cluster}/accept-epoch", post(leaders::accept_epoch))
         .route("/copies/{cluster}/{command}", post(copies::command))
+        .route("/cache/purge", post(cache::purge))
         .route("/drain", post(operate::drain))
         .route("/undrain", post(operate::undrain))
         .route_layer(middleware::from_fn_with_state(

@@ -78,7 +78,7 @@ async fn readyz(State(context): State<Arc<AdminContext>>, RawQuery(query): RawQu
             None => context.readiness.is_ready(),
         },
         draining: context.readiness.is_draining(),
-        waiting_for: context.readiness.missing(),
+        waiting_for: context.readiness.waiting_for(),
     };
     let status = if ready.ready {
         StatusCode::OK

@@ -1,4 +1,4 @@
-//! Readiness for traffic: the proxy waits for nothing, and is not draining.
+//! Readiness for traffic: the proxy waits for nothing, accepts connections, and is not draining.
 //!
 //! `app` reports missing conditions in words for operators, and `/readyz` repeats them. A process that is not ready is
 //! still alive: while it waits or drains, it must not be restarted.
@@ -36,6 +36,8 @@ struct ReadinessState {
     /// Never becomes false again.
     has_started: bool,
     draining: bool,
+    /// What has to happen before the proxy accepts connections again.
+    not_accepting: Option<&'static str>,
 }
 
 /// A missing condition. Dropping this value reports it as met or no longer needed.
@@ -145,6 +147,11 @@ impl Readiness {
         self.inner.lock().draining = draining;
     }
 
+    /// Sets what has to happen before the proxy accepts connections again, or none if it does. A start does not wait for this.
+    pub fn set_not_accepting(&self, condition: Option<&'static str>) {
+        self.inner.lock().not_accepting = condition;
+    }
+
     /// True if the proxy is draining.
     pub fn is_draining(&self) -> bool {
         self.inner.lock().draining
@@ -156,12 +163,19 @@ impl Readiness {
         inner.has_started |= inner.waiting.is_empty();
         let excused = if inner.is_impatient { inner.wanted } else { 0 };
         let missing: u32 = inner.waiting.values().sum();
-        missing as usize == excused && !inner.draining
+        missing as usize == excused && !inner.draining && inner.not_accepting.is_none()
     }
 
     /// Missing conditions. Can be empty while the proxy drains.
     pub(crate) fn missing(&self) -> Vec<String> {
         self.inner.lock().waiting.keys().cloned().collect()
+    }
+
+    /// All that readiness waits for: the missing conditions, and whatever keeps the proxy from accepting connections.
+    pub(crate) fn waiting_for(&self) -> Vec<String> {
+        let mut all = self.missing();
+        all.extend(self.inner.lock().not_accepting.map(str::to_owned));
+        all
     }
 }
 

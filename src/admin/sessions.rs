@@ -14,6 +14,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use super::cache::Purge;
 use super::content::{LimitedContent, read};
 use super::context::AdminContext;
 use super::leaders::hear_all;
@@ -45,6 +46,8 @@ pub(super) enum Order {
     End(String),
     /// Cancel the statement of the one with this key.
     Cancel(Vec<u8>),
+    /// Remove these responses from the cache.
+    Purge(Purge),
 }
 
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -53,6 +56,7 @@ pub(super) struct Reply {
     pub(super) census: Census,
     pub(super) sessions: Vec<SessionView>,
     has_cancelled: bool,
+    pub(super) purged: u64,
 }
 
 /// The connection to the previous process, while that runs.
@@ -124,6 +128,9 @@ pub async fn obey_successor(context: Arc<AdminContext>, socket: StdUnixStream) -
 pub(super) async fn give(context: &AdminContext, name: Option<&str>, order: Order) -> Reply {
     let here = async {
         let (snapshot, mut reply) = (context.cell.load(), Reply::default());
+        if let Order::Purge(purge) = &order {
+            reply.purged = purge.execute(&snapshot);
+        }
         for cluster in snapshot
             .clusters
             .iter()
@@ -137,6 +144,7 @@ pub(super) async fn give(context: &AdminContext, name: Option<&str>, order: Orde
     if let Some(there) = there {
         reply.census += there.census;
         reply.has_cancelled |= there.has_cancelled;
+        reply.purged += there.purged;
         reply.sessions.extend(there.sessions);
     }
     reply
@@ -153,7 +161,7 @@ async fn execute(context: &AdminContext, cluster: &Cluster, order: &Order, reply
                 .await
                 .unwrap_or(true);
         }
-        (_, None) => {}
+        (_, None) | (Order::Purge(_), _) => {}
         (Order::HoldAll(most), Some(leadership)) => {
             (leadership.hold.iter()).for_each(|limits| leadership.group.queue.pause(limits, *most, now));
             cluster.hold_transactions(false);

@@ -12,9 +12,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_consistency::group::succession::Standing;
 use bellwether_core::Moment;
 use bellwether_core::arbiter::{Opinion, OpinionSource};
 use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
 
 use super::supervisor::Supervisor;
 use bellwether_admin::AdminContext;
@@ -25,8 +27,9 @@ use bellwether_snapshot::StateStore;
 use bellwether_snapshot::memory::{RestoredCounts, SavedState, address_of};
 
 /// Version of the format. Later versions are not read, because a start without state is better than a wrong interpretation.
-/// Version 2 adds the marks of copies. A state without any is written as version 1, which earlier executables read.
-const VERSION: u32 = 2;
+/// Version 2 adds the marks of copies, and version 3 the standings of servers. A state is written in the earliest version that
+/// can hold it, so that a rollback keeps it where possible.
+const VERSION: u32 = 3;
 /// Maximum size in bytes. Five thousand endpoints need about two million.
 const MOST: usize = 32 << 20;
 
@@ -58,7 +61,37 @@ struct Versioned {
     version: u32,
 }
 
+/// The saving of the state file while the proxy runs.
+#[derive(Debug, Default)]
+pub(super) struct Saving {
+    task: Option<JoinHandle<()>>,
+    /// The standings of all servers at the last save.
+    standings: Vec<Standing>,
+    pub(super) is_due: bool,
+}
+
 impl Supervisor {
+    /// Saves the state if that is due or a standing has changed, unless the disk is still busy with the last save.
+    pub(super) fn tend_state_file(&self, saving: &mut Saving) {
+        let is_busy = saving.task.as_ref().is_some_and(|task| !task.is_finished());
+        if self.plan.runtime.state_file.is_none() || is_busy {
+            return;
+        }
+        let snapshot = self.cell.load();
+        let standings: Vec<Standing> = (snapshot.clusters.iter())
+            .filter_map(|cluster| cluster.leadership.as_ref())
+            .flat_map(|leadership| leadership.group.standings().into_values())
+            .map(|known| known.standing)
+            .collect();
+        if saving.is_due || saving.standings != standings {
+            *saving = Saving {
+                task: Some(tokio::spawn(self.remember())),
+                standings,
+                is_due: false,
+            };
+        }
+    }
+
     /// Writes the learned state to `runtime.state_file`, if that is configured.
     pub(super) fn remember(&self) -> impl Future<Output = ()> + use<> {
         let path = self.plan.runtime.state_file.clone();
@@ -79,7 +112,11 @@ impl Supervisor {
     pub(super) fn handover_state(&self) -> Vec<u8> {
         let memory = self.registry.save(self.clock.now());
         let handover_state = HandoverState {
-            version: if memory.has_copies() { VERSION } else { 1 },
+            version: match (memory.has_standings(), memory.has_copies()) {
+                (true, _) => 3,
+                (false, true) => 2,
+                (false, false) => 1,
+            },
             memory,
             overrides: override_timers::save(&self.admin),
         };
@@ -212,9 +249,9 @@ mod tests {
             .writes
             .breaker(&settings, now);
         for _ in 0..20 {
-            let admission = route.admit(&settings, &Traits::none, now, &mut rng);
+            let admission = route.admit(&settings, &Traits::default, now, &mut rng);
             let permit = admission.verdict.expect("closed");
-            route.record(&settings, permit, FAILURE, &Traits::none, now);
+            route.record(&settings, permit, FAILURE, &Traits::default, now);
         }
         assert_eq!(route.state(), BreakerState::Open);
         let cluster = registry.cluster(&"app".into());
@@ -337,6 +374,23 @@ mod tests {
         assert_eq!(written["memory"]["copies"], json(stored)["memory"]["copies"]);
     }
 
+    /// PostgreSQL after a failover, with a former primary that has come back.
+    #[test]
+    fn a_state_of_version_3_keeps_the_standings_of_servers() {
+        let stored = include_bytes!("../../tests/stored/state-3.json");
+        let (registry, there) = (registry(), Moment::from_nanos(3_600_000_000_000));
+        let read = HandoverState::read(stored).expect("it is read");
+        read.restore(&registry, there);
+        let standings = registry.cluster(&"db".into()).group(there).standings();
+        assert_eq!(standings["127.0.0.1:33105"].standing, Standing::Leader);
+        let stored: serde_json::Value = serde_json::from_slice(stored).expect("JSON");
+        let written = serde_json::to_value(registry.save(there)).expect("JSON");
+        assert_eq!(
+            written["clusters"]["db"]["servers"],
+            stored["memory"]["clusters"]["db"]["servers"]
+        );
+    }
+
     /// Written by the released 0.1.0: a route whose breaker is open for 115 s more, and one that has failed seven times in a row.
     #[test]
     fn what_the_release_before_has_kept_is_read() {
@@ -370,7 +424,7 @@ mod tests {
         let refused = |bytes: &[u8]| HandoverState::read(bytes).expect_err("refused").to_string();
         assert_eq!(
             refused(br#"{"version":7,"engine":"steam"}"#),
-            "it is of version 7, this binary reads version 1 to 2"
+            "it is of version 7, this binary reads version 1 to 3"
         );
         assert!(refused(b"hello").starts_with("it cannot be read"));
         assert!(refused(br#"{"version":1}"#).contains("missing field"));

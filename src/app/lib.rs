@@ -14,6 +14,7 @@ mod handover_state;
 mod heartbeats;
 mod identity;
 mod members;
+mod memory;
 mod mesh;
 mod metrics_listener;
 mod namespaces;
@@ -204,6 +205,10 @@ struct OpenedResources {
 ///
 /// # Errors
 /// The configuration has errors, or the machine does not provide a resource.
+#[expect(
+    clippy::result_large_err,
+    reason = "it is returned once in the life of a process"
+)]
 pub async fn start(
     options: StartOptions,
     link: Option<(SidecarLink, PodFiles)>,
@@ -212,6 +217,10 @@ pub async fn start(
 }
 
 /// Starts a proxy in a process of its own, or in that of another program.
+#[expect(
+    clippy::result_large_err,
+    reason = "it is returned once in the life of a process"
+)]
 async fn start_in(
     mut options: StartOptions,
     link: Option<(SidecarLink, PodFiles)>,
@@ -456,6 +465,7 @@ fn watch_pressure(supervisor: &Supervisor, recorder: &Recorder) {
         metrics: recorder.process(),
         overload: Arc::clone(&supervisor.overload),
         workers: supervisor.workers.iter().map(worker::Handle::sender).collect(),
+        is_embedded: supervisor.embedded.is_some(),
     };
     tokio::spawn(sampler.run());
     tokio::spawn(admin::monitor(

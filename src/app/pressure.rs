@@ -9,20 +9,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_admin::findings::Notice;
-use bellwether_core::self_health::{MemoryState, Score, SelfMeasurements};
+use bellwether_admin::findings::{Notice, Obstacle};
+use bellwether_core::self_health::{Score, SelfMeasurements};
 use bellwether_core::shed::{Danger, Overload, OverloadGuard, OverloadLevel, ProcessSample};
 use bellwether_core::{Mode, Moment};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior};
 
+use super::memory::{MemoryKeeper, MemoryReading};
 use super::worker::WorkerOrder;
 use bellwether_admin::AdminContext;
 use bellwether_net::clock::Clock;
 use bellwether_snapshot::cell::Cell;
+use bellwether_snapshot::{Listener, Snapshot};
 use bellwether_telemetry::{
-    Cgroup, Descriptors, EventDetails, EventKind, Events, ProcessMetrics, ProcessUsage, SAMPLE, VitalSigns,
-    Vitals,
+    Cgroup, Descriptors, EventDetails, EventKind, Events, ProcessMetrics, SAMPLE, VitalSigns, Vitals,
 };
 
 /// Task that measures the process.
@@ -35,6 +36,8 @@ pub(super) struct Sampler {
     pub(super) metrics: Arc<ProcessMetrics>,
     pub(super) overload: Arc<Overload>,
     pub(super) workers: Vec<mpsc::UnboundedSender<WorkerOrder>>,
+    /// True if the process belongs to another program.
+    pub(super) is_embedded: bool,
 }
 
 /// Measurements of the current second.
@@ -55,7 +58,8 @@ impl Sampler {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut due = Instant::now();
         let mut guard = OverloadGuard::new();
-        let mut in_turn = self.workers.iter().cycle();
+        let mut keeper = MemoryKeeper::new(self.workers.clone(), self.is_embedded);
+        let mut obstructed = 0;
         let mut lags = [Duration::ZERO; LOOKS as usize];
         loop {
             ticks.tick().await;
@@ -72,7 +76,6 @@ impl Sampler {
             let mut reading = VitalSigns {
                 lag: own.max(second.lag),
                 throttled: before.throttled,
-                memory: cgroup.memory().unwrap_or(0.0),
                 descriptors: descriptors.map_or(0.0, |descriptors| descriptors.share()),
             };
             if second.looks >= LOOKS {
@@ -91,21 +94,45 @@ impl Sampler {
             self.vitals.publish(&reading);
             // A single delay can be a coincidence, but delays in all measurements of a second mean too much work.
             let lag = lags.iter().min().copied().unwrap_or_default();
-            self.guard(&mut guard, &reading, lag, now);
-            if second.looks == 0
-                && !self.overload.has_spare_memory()
-                && guard.danger().level > OverloadLevel::Normal
-                && let Some(usage) = ProcessUsage::read()
-            {
-                // Not all at once, because it takes a little memory first.
-                for worker in in_turn.by_ref().take(self.workers.len().div_ceil(8)) {
-                    drop(worker.send(WorkerOrder::ReturnMemory(usage.resident)));
-                }
-            }
+            let snapshot = self.cell.load();
+            let memory = keeper.read(&snapshot, &cgroup, &self.overload, now);
+            let is_enforced = (snapshot.overload.as_ref()).is_some_and(|settings| settings.mode.enforces());
+            let enforced = memory.filter(|_| is_enforced);
+            keeper.enforce(&snapshot, enforced.as_ref(), second.looks == 0);
+            let notice = enforced.and_then(|memory| memory.cache_notice(&snapshot));
+            self.admin.kept.status.report("cache_reduced", notice);
+            self.guard(&mut guard, &reading, memory.as_ref(), lag, now);
+            self.report_accepting(&snapshot, &mut obstructed);
             if let Some(max) = descriptors.and_then(|descriptors| descriptors.max) {
                 self.close_idle(guard.surplus() * max as f64);
             }
         }
+    }
+
+    /// Withdraws readiness while no connections are accepted. `obstructed` counts the measurements in a row with an obstacle.
+    fn report_accepting(&self, snapshot: &Snapshot, obstructed: &mut u32) {
+        let is_full = |listener: &Arc<Listener>| {
+            let open = listener.metrics.open_connections();
+            listener.max_connections.is_some_and(|max| open >= u64::from(max))
+        };
+        let obstacle = if self.overload.take_accept_failure() {
+            Some(Obstacle::AcceptFails)
+        } else if !snapshot.listeners.is_empty() && snapshot.listeners.iter().all(is_full) {
+            Some(Obstacle::ListenersFull)
+        } else {
+            None
+        };
+        *obstructed = obstacle.map_or(0, |_| obstructed.saturating_add(1));
+        // One failed call or one full moment is no reason to take the proxy out of rotation.
+        let lasting = obstacle.filter(|_| *obstructed >= LOOKS);
+        let status = &self.admin.kept.status;
+        status.report("not_accepting", lasting.map(Notice::NotAccepting));
+        let condition = if self.overload.danger().connection_level.allows_accepting() {
+            lasting.map(Obstacle::condition)
+        } else {
+            Some("the end of the proxy's overload")
+        };
+        self.admin.readiness.set_not_accepting(condition);
     }
 
     /// Lets the workers close about this many idle connections, if the guard is enforced.
@@ -120,17 +147,20 @@ impl Sampler {
     }
 
     /// Determines the overload level, and publishes it.
-    fn guard(&self, guard: &mut OverloadGuard, reading: &VitalSigns, lag: Duration, now: Moment) {
+    fn guard(
+        &self,
+        guard: &mut OverloadGuard,
+        reading: &VitalSigns,
+        memory: Option<&MemoryReading>,
+        lag: Duration,
+        now: Moment,
+    ) {
         let snapshot = self.cell.load();
         let (mode, sample) = match &snapshot.overload {
             None => (Mode::Observe, ProcessSample::IDLE),
             Some(settings) => {
-                let limited = settings.max_memory.and_then(|max| {
-                    let used = ProcessUsage::read()?.resident;
-                    Some(used as f64 / max.max(1) as f64)
-                });
                 let sample = ProcessSample {
-                    memory: limited.unwrap_or(f64::from(reading.memory)),
+                    memory: memory.map_or(0.0, |memory| memory.verdict.pressure),
                     lag: if settings.counts_lag { lag } else { Duration::ZERO },
                     descriptors: f64::from(reading.descriptors),
                 };
@@ -140,18 +170,18 @@ impl Sampler {
         let before = guard.danger();
         let change = guard.observe(&sample, now);
         let danger = guard.danger();
-        let (posted, memory) = match mode {
-            Mode::Enforce => (danger, sample.memory),
+        let (posted, share) = match mode {
+            Mode::Enforce => (danger, memory.map_or(0.0, |memory| memory.sample.share())),
             Mode::Observe => (Danger::default(), 0.0),
         };
         self.overload.post(posted);
-        self.overload.post_memory(memory);
+        self.overload.post_memory(share);
         if change.is_none() && danger.level == before.level {
             return;
         }
         let evidence = format!(
-            "memory {:.0} % used, file descriptors {:.0} % used, event loops {} ms late",
-            sample.memory * 100.0,
+            "{}, file descriptors {:.0} % used, event loops {} ms late",
+            memory.map_or_else(|| "no memory limit".to_owned(), MemoryReading::to_string),
             sample.descriptors * 100.0,
             sample.lag.as_millis(),
         );
@@ -190,11 +220,6 @@ impl Sampler {
         let signs = SelfMeasurements {
             lag: reading.lag,
             throttled: f64::from(reading.throttled),
-            memory: if reading.memory >= SHORT {
-                MemoryState::Short
-            } else {
-                MemoryState::Enough
-            },
         };
         let before = self.vitals.score();
         let score = if self.vitals.is_scoring() {
@@ -209,21 +234,20 @@ impl Sampler {
         if score.suspends() != before.suspends() {
             let word = |suspends: bool| if suspends { "unwell" } else { "well" };
             let evidence = format!(
-                "score {} of 7: loops {} ms late, CPU withheld {:.0} % of the time, memory {:.0} %",
+                "score {} of 7: loops {} ms late, CPU withheld {:.0} % of the time",
                 score.value(),
                 signs.lag.as_millis(),
                 signs.throttled * 100.0,
-                reading.memory * 100.0,
             );
             if score.suspends() {
                 tracing::warn!(
                     evidence,
-                    "the proxy is short of CPU time or memory, so it has paused outlier detection"
+                    "the proxy is short of CPU time, so it has paused outlier detection"
                 );
             } else {
                 tracing::info!(
                     evidence,
-                    "the proxy has enough CPU time and memory again, so it has resumed outlier detection"
+                    "the proxy has enough CPU time again, so it has resumed outlier detection"
                 );
             }
             self.events.push(EventDetails {
@@ -243,6 +267,3 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Number of measurements per second.
 const LOOKS: u32 = (SECOND.as_millis() / SAMPLE.as_millis()) as u32;
-
-/// Used share of the memory limit from which on memory counts as short.
-const SHORT: f32 = 0.8;

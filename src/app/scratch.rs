@@ -56,11 +56,15 @@ pub(super) async fn return_free_pages(resident: u64) {
     /// Longer than the 10 ms, and 1 ms for each freed block, for which a segment keeps its free pages.
     const QUIET: Duration = Duration::from_millis(50);
     const BLOCK: usize = 1 << 20;
+    /// Memory that another thread has freed, as when it shrinks the cache, is only collected at every hundredth large allocation.
+    const TO_COLLECT: u64 = 100;
     let block = |_| {
         let mut block = Vec::<u8>::new();
         block.try_reserve_exact(BLOCK).ok().map(|()| block)
     };
-    let mut blocks: Vec<_> = (0..resident / BLOCK as u64).map_while(block).collect();
+    let mut blocks: Vec<_> = (0..TO_COLLECT + resident / BLOCK as u64)
+        .map_while(block)
+        .collect();
     while !std::hint::black_box(&blocks).is_empty() {
         blocks = blocks.into_iter().skip(1).step_by(2).collect();
         tokio::time::sleep(QUIET).await;

@@ -22,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::access_files::{AccessFiles, AccessNews, Lifecycle};
 use super::acme::AcmeTask;
 use super::drain::{Leaving, Replacement};
+use super::handover_state::Saving;
 use super::namespaces::NamespaceTasks;
 use super::pending_reload::{self, ConfigWriters, PendingReload};
 use super::sockets::{Fresh, Sockets};
@@ -211,6 +212,7 @@ impl Supervisor {
         let mut sweep = tokio::time::interval_at(Instant::now() + SWEEP, SWEEP);
         let mut second = tokio::time::interval(Duration::from_secs(1));
         let mut status_line = String::new();
+        let mut saving = Saving::default();
         let mesh = self.registry.mesh();
         loop {
             tokio::select! {
@@ -262,11 +264,13 @@ impl Supervisor {
                         test_connects::test_connect(cluster, &control_cx);
                     }
                     self.admin.finish_upkeep();
+                    self.tend_state_file(&mut saving);
                 }
                 _ = sweep.tick() => {
                     self.registry.sweep(self.clock.now());
                     self.registry.recorder().retire(Instant::now());
-                    tokio::spawn(self.remember());
+                    saving.is_due = true;
+                    self.tend_state_file(&mut saving);
                 }
                 () = due(&mut self.watchdog) => told(systemd::watchdog()),
             }

@@ -315,6 +315,7 @@ struct RunningListener {
 
 impl Orders {
     async fn obey(mut self, mut orders: mpsc::UnboundedReceiver<WorkerOrder>) -> Option<oneshot::Sender<()>> {
+        let mut returning = None;
         while let Some(order) = orders.recv().await {
             match order {
                 WorkerOrder::Listen {
@@ -407,7 +408,11 @@ impl Orders {
                 }
                 WorkerOrder::CloseIdle(count) => self.close_idle(count),
                 WorkerOrder::ReturnMemory(resident) => {
-                    tokio::task::spawn_local(super::scratch::return_free_pages(resident));
+                    // Two runs at once would deny each other the pauses that they need.
+                    if returning.as_ref().is_none_or(JoinHandle::is_finished) {
+                        let run = super::scratch::return_free_pages(resident);
+                        returning = Some(tokio::task::spawn_local(run));
+                    }
                 }
                 WorkerOrder::CloseIdleInbound => self.close_idle_inbound(),
                 WorkerOrder::Stop { done } => {

@@ -11,13 +11,13 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::freshness::Settings;
-use crate::memory::{Charge, with_overhead};
+use crate::memory::{Charge, Memory, with_overhead};
 use crate::store::Store;
 
 /// The most that a reader copies at once.
 const PIECE: usize = 32 * 1024;
 /// What a body needs besides its bytes.
-const BOOKKEEPING: u64 = 256;
+const BOOKKEEPING: u64 = 320;
 
 #[derive(Debug)]
 pub struct Content {
@@ -25,6 +25,17 @@ pub struct Content {
     announced: Option<u64>,
     whole: OnceLock<Bytes>,
     arriving: Mutex<Arriving>,
+    evicted: (Memory, Afterlife),
+}
+
+/// Counts a body as evicted, from the end of its [`Content`] until the last client has read its [`Buffer`].
+type Afterlife = Arc<OnceLock<Option<Charge>>>;
+
+impl Drop for Content {
+    fn drop(&mut self) {
+        let (memory, afterlife) = &self.evicted;
+        afterlife.get_or_init(|| memory.try_charge(self.length()?, u64::MAX));
+    }
 }
 
 #[derive(Debug)]
@@ -41,6 +52,7 @@ struct Arriving {
 struct Buffer {
     bytes: Vec<u8>,
     charge: Charge,
+    _afterlife: Afterlife,
 }
 
 impl AsRef<[u8]> for Buffer {
@@ -88,8 +100,13 @@ impl ContentWriter {
         let capacity = usize::try_from(capacity).or(Err(NotStored::TooLarge))?;
         let mut bytes = Vec::new();
         bytes.try_reserve_exact(capacity).or(Err(NotStored::NoRoom))?;
+        let afterlife = Afterlife::default();
         let arriving = Arriving {
-            buffer: Some(Buffer { bytes, charge }),
+            buffer: Some(Buffer {
+                bytes,
+                charge,
+                _afterlife: Arc::clone(&afterlife),
+            }),
             has_stopped: false,
             wakers: Vec::new(),
             readers: 0,
@@ -99,6 +116,7 @@ impl ContentWriter {
                 announced,
                 whole: OnceLock::new(),
                 arriving: Mutex::new(arriving),
+                evicted: (store.evicted.clone(), afterlife),
             }),
             store: Arc::clone(store),
             settings: *settings,

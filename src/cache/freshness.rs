@@ -181,6 +181,16 @@ impl Freshness {
         self.received >= moment
     }
 
+    /// True if the service itself has allowed its use for some time without being asked again.
+    pub(crate) fn allows_reuse(&self) -> bool {
+        let stale = self.window(
+            self.stale_while_revalidate.max(self.stale_if_error),
+            Duration::ZERO,
+        );
+        self.lifetime
+            .is_some_and(|lifetime| !(lifetime + stale).is_zero())
+    }
+
     /// True if somebody has asked for it to be kept for errors.
     pub(crate) fn is_kept_for_errors(&self, settings: &Settings) -> bool {
         !self.error_window(settings, false).is_zero()

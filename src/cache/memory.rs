@@ -10,6 +10,26 @@ use std::sync::atomic::{AtomicU64, Ordering};
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Memory(Arc<AtomicU64>);
 
+/// The most that the memory budget of the process leaves to the cache, whatever its configured size.
+#[derive(Debug)]
+pub(crate) struct Ceiling(AtomicU64);
+
+impl Default for Ceiling {
+    fn default() -> Self {
+        Self(AtomicU64::new(u64::MAX))
+    }
+}
+
+impl Ceiling {
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set(&self, bytes: u64) {
+        self.0.store(bytes, Ordering::Relaxed);
+    }
+}
+
 /// Bytes that count as used until this is dropped.
 #[derive(Debug)]
 pub(crate) struct Charge {
@@ -30,7 +50,7 @@ impl Memory {
     pub(crate) fn try_charge(&self, bytes: u64, limit: u64) -> Option<Charge> {
         let add = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= limit);
         self.0
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add)
             .ok()?;
         Some(Charge {
             memory: self.clone(),

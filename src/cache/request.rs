@@ -1,25 +1,20 @@
-//! What a request asks of a cache, and whether it says who is asking.
+//! What a request asks of a cache.
 
 use std::time::Duration;
 
-use bellwether_headers::{HeaderFlags, HeaderLine, Headers};
+use bellwether_headers::{HeaderFlags, Headers};
 
 use crate::directives::Directives;
 
-/// Requests with and without credentials are kept apart, because a service often shares its responses only with the latter.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Audience {
-    Anonymous,
-    Credentialed,
-}
-
 /// How much of a response a request wants.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub enum RequestKind {
     #[default]
     Whole,
-    /// It has a condition or a range, so the service may not send a body that could be stored.
+    /// It has a condition, so the service may not send a body that could be stored.
     Conditional,
+    /// Unless a fresh entry answers it, the service has to get it as it is. It has a range, or a condition that a signature may cover.
+    Unchangeable,
 }
 
 /// What the headers of a GET or HEAD request say to a cache.
@@ -47,8 +42,19 @@ impl Wishes {
             let is_any = |names: &[&str]| names.iter().any(|name| line.is(name));
             match line.name.first()?.to_ascii_lowercase() {
                 b'c' | b'p' => has_directives |= is_any(&["cache-control", "pragma"]),
-                b'i' | b'r' if is_any(&["if-none-match", "if-modified-since", "range"]) => {
-                    wishes.kind = RequestKind::Conditional;
+                b'r' if line.is("range") => {
+                    // Only the service knows what other units mean.
+                    let bytes = line.value.as_bytes().strip_prefix(b"bytes=")?;
+                    if bytes.contains(&b',') {
+                        return None;
+                    }
+                    wishes.kind = RequestKind::Unchangeable;
+                }
+                b'i' if is_any(&["if-none-match", "if-modified-since"]) => {
+                    wishes.kind = wishes.kind.max(match headers.has(HeaderFlags::AUTHORIZATION) {
+                        true => RequestKind::Unchangeable,
+                        false => RequestKind::Conditional,
+                    });
                 }
                 // Only the service can evaluate these (RFC 9111 §4.3.2).
                 b'i' if is_any(&["if-match", "if-unmodified-since"]) => return None,
@@ -72,52 +78,14 @@ impl Wishes {
     }
 }
 
-/// True for a header that may tell the service who is asking.
-///
-/// HTTP has no standard for API keys or for the identity that a login proxy passes on, so this goes by the words in the name.
-/// A wrong guess only keeps a response out of the cache.
+/// True for the conventional paths of health checks. A load balancer in front has to see the service as it is now.
 #[must_use]
-pub fn names_credentials(line: &HeaderLine<'_>) -> bool {
-    const BEGINNINGS: [&str; 15] = [
-        "auth",
-        "cookie",
-        "token",
-        "key",
-        "apikey",
-        "secret",
-        "session",
-        "passw",
-        "jwt",
-        "cert",
-        "user",
-        "email",
-        "credential",
-        "signature",
-        "oidc",
-    ];
-    const ENDINGS: [&str; 6] = ["token", "key", "principal", "identity", "assertion", "tenant"];
-    if line.kind.any(HeaderFlags::HOST.or(HeaderFlags::OURS)) || is_usual(line) {
-        return false;
-    }
-    // Other headers with the word `client` give an address or a version.
-    if line.is("x-client-id") || line.is("client-id") {
-        return true;
-    }
-    line.name.split(|byte| !byte.is_ascii_alphabetic()).any(|word| {
-        let is = |part: Option<&[u8]>, known: &str| {
-            part.is_some_and(|part| part.eq_ignore_ascii_case(known.as_bytes()))
-        };
-        let end = |known: &str| word.get(word.len().checked_sub(known.len())?..);
-        BEGINNINGS.iter().any(|known| is(word.get(..known.len()), known))
-            || ENDINGS.iter().any(|known| is(end(known), known))
-    })
-}
-
-/// True for the headers that every browser sends, two of which have `user` in their names.
-fn is_usual(line: &HeaderLine<'_>) -> bool {
-    ["accept", "sec-fetch-", "sec-ch-", "user-agent", "referer"]
-        .iter()
-        .any(|start| {
-            (line.name.get(..start.len())).is_some_and(|own| own.eq_ignore_ascii_case(start.as_bytes()))
-        })
+#[inline]
+pub fn is_health_check(path: &str) -> bool {
+    #[rustfmt::skip]
+    let is_listed = matches!(
+        path.strip_suffix('/').unwrap_or(path),
+        "/health" | "/healthz" | "/healthcheck" | "/health/live" | "/health/ready" | "/livez" | "/ready" | "/readyz" | "/ping" | "/up"
+    );
+    is_listed || path.starts_with("/actuator/health")
 }

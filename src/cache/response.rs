@@ -1,6 +1,7 @@
 //! Whether a response may be stored (RFC 9111 §3), and how a 304 updates one.
 //!
-//! Invariant: no setting of a route reaches the rules about privacy, which are checked first.
+//! Invariant: no setting of a route reaches the rules about privacy. A lifetime that the route supplies is no consent of the service, so
+//! it applies only among requests that cannot be told apart.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,10 +10,13 @@ use bellwether_core::Moment;
 use bellwether_headers::{HeaderLine, Headers, date};
 use bellwether_telemetry::NotStored;
 
+use crate::audience::Audience;
 use crate::directives::{self, Directives};
 use crate::freshness::{Freshness, Settings, StaleUse};
-use crate::request::Audience;
 use crate::vary::Vary;
+
+/// The longest time for which one fetch holds other requests.
+pub const PATIENCE: Duration = Duration::from_secs(5);
 
 /// A response and the circumstances of its request.
 #[derive(Debug, Clone, Copy)]
@@ -30,10 +34,18 @@ pub struct Exchange<'a> {
 #[derive(Debug, Clone)]
 pub struct Terms {
     pub freshness: Freshness,
-    /// True if it may be served to requests with credentials.
-    pub is_public: bool,
+    /// The widest audience that may get it. A page that was made for strangers would make a user appear to be logged out.
+    pub audience: Audience,
     pub(crate) vary: Option<Arc<Vary>>,
     pub(crate) requested: Moment,
+}
+
+impl Terms {
+    /// How long a fetch of its successor may take before that counts as a hang.
+    #[must_use]
+    pub fn patience(&self) -> Duration {
+        PATIENCE.max(2 * self.freshness.received.since(self.requested))
+    }
 }
 
 /// Decides whether a response may be stored.
@@ -43,7 +55,6 @@ pub struct Terms {
 pub fn judge(exchange: &Exchange<'_>, settings: &Settings) -> Result<Terms, NotStored> {
     let headers = exchange.headers;
     let said = Directives::of(headers).or(Err(NotStored::Malformed))?;
-    let is_public = said.public || said.s_maxage.is_some();
     if said.no_store {
         return Err(NotStored::NoStore);
     }
@@ -52,9 +63,6 @@ pub fn judge(exchange: &Exchange<'_>, settings: &Settings) -> Result<Terms, NotS
     }
     if headers.contains_key("set-cookie") || headers.contains_key("set-cookie2") {
         return Err(NotStored::SetCookie);
-    }
-    if exchange.audience == Audience::Credentialed && !is_public {
-        return Err(NotStored::Credentials);
     }
     let vary = Vary::of(headers)?;
     if is_event_stream(headers) {
@@ -74,12 +82,44 @@ pub fn judge(exchange: &Exchange<'_>, settings: &Settings) -> Result<Terms, NotS
             NotStored::NoLifetime
         });
     }
+    // Frameworks add `public` to every download, even after checking a login. So it lets users have what a stranger has got, but
+    // not the other way round.
+    let (from, audience) = match freshness.allows_reuse() {
+        // No route can give it a lifetime, so each use is confirmed by the service.
+        false
+            if freshness.lifetime.is_some()
+                && freshness.stale_use == StaleUse::Nobody
+                && identifies_content(headers) =>
+        {
+            (Audience::Unfamiliar, Audience::Unfamiliar)
+        }
+        false => (Audience::Anonymous, Audience::Anonymous),
+        true if said.s_maxage.is_some() && !is_prerendered(headers) => {
+            (Audience::Credentialed, Audience::Credentialed)
+        }
+        true if said.public || said.s_maxage.is_some() => (Audience::Unfamiliar, Audience::Credentialed),
+        true => (Audience::Unfamiliar, Audience::Unfamiliar),
+    };
+    if exchange.audience > from {
+        return Err(NotStored::Credentials);
+    }
     Ok(Terms {
         freshness,
-        is_public,
+        audience,
         vary,
         requested: exchange.requested,
     })
+}
+
+/// True for a static page of Next.js, which gets `s-maxage` even if middleware has checked a login.
+fn is_prerendered(headers: &Headers) -> bool {
+    headers.contains_key("x-nextjs-cache") || headers.contains_key("x-nextjs-prerender")
+}
+
+/// True if a 304 would show that another request has the same content. A date or a version number may be equal for two tenants.
+fn identifies_content(headers: &Headers) -> bool {
+    let is_of_version = |byte: &u8| byte.is_ascii_digit() || b"W/\"v.".contains(byte);
+    (headers.get("etag")).is_some_and(|tag| !tag.as_bytes().iter().all(is_of_version))
 }
 
 /// True if a response says that it will stay the same for a while, as a maintenance page may.

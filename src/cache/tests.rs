@@ -10,6 +10,9 @@ use http::{HeaderName, HeaderValue};
 
 use super::*;
 
+#[path = "sharing_tests.rs"]
+mod sharing;
+
 const SETTINGS: Settings = Settings {
     ttl: None,
     stale_if_error: StaleIfError::Auto,
@@ -117,36 +120,6 @@ fn a_ttl_stores_nothing_that_is_private_or_malformed() {
 }
 
 #[test]
-fn a_response_to_credentials_is_stored_only_if_it_says_so() {
-    for (lines, is_stored) in [
-        ("", false),
-        ("cache-control: max-age=9, must-revalidate", false),
-        ("cache-control: max-age=9, x=\"public\"", false),
-        ("cache-control: max-age=9, public", true),
-        ("cache-control: s-maxage=9", true),
-    ] {
-        let headers = headers(lines);
-        let exchange = Exchange {
-            audience: Audience::Credentialed,
-            ..exchange(&headers)
-        };
-        assert_eq!(judge(&exchange, &WITH_TTL).is_ok(), is_stored, "{lines}");
-    }
-}
-
-#[test]
-fn api_keys_and_identities_count_as_credentials() {
-    let is_credentials =
-        |name: &str| names_credentials(&headers(&format!("{name}: x")).lines().next().unwrap());
-    let named = "cookie authorization x-client-id x-api-key apikey x_auth_token private-token remote-user x-forwarded-email \
-        x-forwarded-client-cert x-csrftoken x-ms-client-principal ocp-apim-subscription-key";
-    assert_eq!(named.split(' ').find(|name| !is_credentials(name)), None);
-    let usual =
-        "host user-agent sec-fetch-user accept-language x-forwarded-for x-request-id traceparent cf-ray dnt";
-    assert_eq!(usual.split(' ').find(|name| is_credentials(name)), None);
-}
-
-#[test]
 fn a_response_is_fresh_for_as_long_as_it_says() {
     const DATE: &str = "date: Sun, 09 Sep 2001 01:46:40 GMT";
     for (lines, seconds) in [
@@ -251,12 +224,19 @@ fn selecting(headers: &Headers) -> Selecting<'_> {
 }
 
 fn begin(store: &Arc<Store>, target: &str, request: &Headers) -> Turn {
+    begin_at(store, target, request, at(0))
+}
+
+fn begin_at(store: &Arc<Store>, target: &str, request: &Headers, now: Moment) -> Turn {
     let found = store.find(&key(target), &selecting(request));
     let intent = Intent {
         audience: Audience::Anonymous,
         found: found.as_ref(),
         may_wait: true,
+        unsuitable: None,
         leading: Leading::Always,
+        patience: PATIENCE,
+        now,
     };
     store.begin(&key(target), &selecting(request), &intent, SETTINGS.max_size)
 }
@@ -397,4 +377,56 @@ fn bodies_count_while_they_arrive_and_while_a_client_still_has_them() {
     assert_eq!(reserve().err(), Some(NotStored::NoRoom));
     drop(being_sent);
     assert!(reserve().is_ok());
+}
+
+#[test]
+fn an_overdue_fetch_is_taken_over_and_the_first_response_serves_all() {
+    let store: Arc<Store> = Arc::default();
+    fill(&store, "/", "", "");
+    let turn = |second| begin_at(&store, "/", &Headers::new(), at(second));
+    let (Turn::Fetch(slow), Turn::Wait(_), Turn::Fetch(next), Turn::Wait(flight)) =
+        (turn(0), turn(4), turn(5), turn(9))
+    else {
+        panic!("the lane was not taken over after five seconds");
+    };
+    assert!(next.leads() && Arc::ptr_eq(&next.history().tried, &slow.history().tried));
+    finish(&store, slow, &Headers::new(), "").unwrap();
+    let outcome = std::pin::pin!(flight.outcome()).poll(&mut Context::from_waker(Waker::noop()));
+    assert!(matches!(outcome, Poll::Ready(Progress::Shared(_))), "{outcome:?}");
+}
+
+#[test]
+fn stalled_downloads_do_not_displace_the_other_entries() {
+    let settings = Settings {
+        max_response_size: 32 * 1024,
+        ..SETTINGS
+    };
+    let store: Arc<Store> = Arc::default();
+    fill(&store, "/page", "", "");
+    assert!(has(&store, "/page", ""));
+    let (request, response) = (Headers::new(), headers("cache-control: max-age=9"));
+    let mut being_sent = Vec::new();
+    for number in 0..24 {
+        let ticket = ticket(&store, &format!("/{number}"));
+        let Ok(mut writer) = ContentWriter::new(&store, &settings, Some(20_000)) else {
+            continue;
+        };
+        let (exchange, content) = (exchange(&response), Arc::clone(writer.content()));
+        let terms = judge(&exchange, &settings).unwrap();
+        let entry = Entry::new(
+            (&store, settings.max_size),
+            &exchange,
+            terms,
+            &selecting(&request),
+            &content,
+            None,
+        );
+        writer.write(&vec![0; 20_000]).unwrap();
+        writer.finish().unwrap();
+        ticket.finish(&entry.unwrap(), true).unwrap();
+        being_sent.push(content.whole().unwrap().clone());
+    }
+    assert!(has(&store, "/page", ""));
+    drop(being_sent);
+    assert!(ContentWriter::new(&store, &settings, Some(20_000)).is_ok());
 }

@@ -31,7 +31,6 @@ enum CacheCommand {
     },
 }
 
-#[must_use]
 pub(crate) fn run(args: &CacheArgs) -> ExitCode {
     let CacheCommand::Purge {
         what,

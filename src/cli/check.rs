@@ -52,7 +52,6 @@ pub(crate) enum CheckFormat {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &CheckArgs) -> ExitCode {
     let look = Look {
         hints: args.verbose || args.output != CheckFormat::Text,
@@ -173,7 +172,6 @@ impl RefusedConfig {
     }
 
     /// Prints the problems and returns the exit code.
-    #[must_use]
     pub(crate) fn report(&self, format: CheckFormat, look: Look) -> ExitCode {
         if format == CheckFormat::Text {
             let mut said = render::text(&self.diagnostics, look);

@@ -37,7 +37,6 @@ pub(crate) struct ShowArgs {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &ConfigArgs) -> ExitCode {
     let ConfigCommand::Show(args) = &args.command;
     let (document, _) = match check::load(args.config.as_deref()) {

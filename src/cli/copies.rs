@@ -37,7 +37,6 @@ enum CopiesCommand {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &CopiesArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let cluster = args

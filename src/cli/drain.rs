@@ -39,7 +39,6 @@ pub(crate) struct QuitArgs {
 }
 
 /// Runs `drain`.
-#[must_use]
 pub(crate) fn drain(args: &DrainArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         client
@@ -61,7 +60,6 @@ fn is_empty(answer: &AdminResponse) -> bool {
 }
 
 /// Runs `undrain`.
-#[must_use]
 pub(crate) fn undrain(args: &UndrainArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         client
@@ -73,7 +71,6 @@ pub(crate) fn undrain(args: &UndrainArgs) -> ExitCode {
 }
 
 /// Runs `quit`.
-#[must_use]
 pub(crate) fn quit(args: &QuitArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let content = json!({ "now": args.now });

@@ -27,7 +27,6 @@ pub(crate) struct EventsArgs {
 }
 
 /// Runs `events`.
-#[must_use]
 pub(crate) fn run(args: &EventsArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let mut cursor = EventCursor::default();

@@ -69,7 +69,6 @@ pub(crate) struct ExplainArgs {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &ExplainArgs) -> ExitCode {
     let question = match question(args) {
         Ok(question) => question,

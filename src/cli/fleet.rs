@@ -34,7 +34,6 @@ enum FleetCommand {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &FleetArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let answer = match args.command {

@@ -53,7 +53,6 @@ enum LeaderOrder {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &LeaderArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let answer = ask(args, &client).await?;

@@ -121,7 +121,6 @@ enum Job {
 }
 
 /// Runs the command line of this process.
-#[must_use]
 pub fn main() -> ExitCode {
     if capture::plugin::is_called() {
         return capture::plugin::run();

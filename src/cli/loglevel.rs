@@ -18,7 +18,6 @@ pub(crate) struct LogLevelArgs {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &LogLevelArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let content = json!({ "level": args.level });

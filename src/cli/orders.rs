@@ -92,7 +92,6 @@ enum EndpointVerb {
 }
 
 /// Runs `breaker`.
-#[must_use]
 pub(crate) fn breaker(args: &BreakerArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let (length, reason) = (args.length.unwrap_or(DEFAULT_LENGTH), &args.reason);
@@ -115,7 +114,7 @@ pub(crate) fn breaker(args: &BreakerArgs) -> ExitCode {
                 )
                 .await?
                 .done()?;
-            client::print(&format!("breaker {id} is {result}\n"));
+            _ = client::print(&format!("breaker {id} is {result}\n"));
         }
         Ok(ExitCode::SUCCESS)
     })
@@ -161,7 +160,6 @@ async fn breakers_named(name: &str, client: &AdminClient) -> Result<Vec<String>,
 }
 
 /// Runs `endpoint`.
-#[must_use]
 pub(crate) fn endpoint(args: &EndpointArgs) -> ExitCode {
     if let Some(mistake) = args.misplaced_flag() {
         return usage_error(mistake).report();
@@ -249,7 +247,7 @@ impl EndpointArgs {
         if !self.wait {
             return Ok(drained);
         }
-        client::print(&(drained + "\n"));
+        _ = client::print(&(drained + "\n"));
         let limit = self.max.unwrap_or(DEFAULT_WAIT);
         drain_wait::until_idle(client, &self.path("override"), subject, limit).await?;
         Ok(format!("nothing is running at {subject} any more"))

@@ -24,7 +24,6 @@ pub(crate) struct ReloadArgs {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &ReloadArgs) -> ExitCode {
     client::run(&args.admin, |client| reload(client, args.dry_run, args.wait))
 }

@@ -32,7 +32,6 @@ pub(crate) struct RunArgs {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &RunArgs) -> ExitCode {
     let began = Instant::now();
     // Done first, so that the previous process learns of every later failure.

@@ -12,7 +12,6 @@ use bellwether_config::schema;
 pub(crate) struct SchemaArgs {}
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(_args: &SchemaArgs) -> ExitCode {
     let text = format!("{:#}\n", schema::json_schema());
     match std::io::stdout().lock().write_all(text.as_bytes()) {

@@ -28,7 +28,6 @@ pub(crate) struct StatusArgs {
 }
 
 /// Runs `status`. The exit code is 7 if users are affected.
-#[must_use]
 pub(crate) fn run(args: &StatusArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let overview = fetch(args, &client).await?;
@@ -74,7 +73,7 @@ async fn watch(args: &StatusArgs, client: &AdminClient) -> ExitCode {
         let text = match (args.output, fetched) {
             (OutputFormat::Json, Ok(overview)) => format!("{overview}\n"),
             (OutputFormat::Json, Err(failure)) => {
-                failure.report();
+                _ = failure.report();
                 String::new()
             }
             (OutputFormat::Text, Ok(overview)) => screen(&report(args, &overview)),

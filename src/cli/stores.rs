@@ -29,7 +29,6 @@ enum StoresCommand {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &StoresArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let cluster = args

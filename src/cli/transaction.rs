@@ -49,7 +49,6 @@ pub(crate) struct TransactionArgs {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &TransactionArgs) -> ExitCode {
     client::run(&args.admin, async |client| {
         let response = ask(args, &client).await?;

@@ -30,7 +30,6 @@ pub(crate) struct WaitArgs {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &WaitArgs) -> ExitCode {
     client::run(&args.admin, |client| wait(client, args))
 }

@@ -94,7 +94,7 @@ impl ActiveBreaker {
                 tracing::warn!(
                     breaker,
                     evidence,
-                    "breaker open: {why}; it observes and refuses nothing"
+                    "breaker open: {why}; it only observes, so requests still go to the service"
                 );
             }
             (BreakerState::Closed, _) => {}

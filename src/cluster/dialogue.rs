@@ -1,18 +1,66 @@
 //! Whether the service behind TCP connections responds to its clients, or only listens, as a log collector does.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// What a cluster's connections have shown. Ordering: Relaxed throughout; lone values that are only ever set.
+use bellwether_core::Moment;
+use parking_lot::Mutex;
+
+/// What a cluster's connections have shown. Ordering: Relaxed throughout; lone values that only ever grow.
 #[derive(Debug, Default)]
 pub struct Dialogue {
     has_responded: AtomicBool,
     has_only_listened: AtomicBool,
+    /// Time in nanoseconds at which the newest connection was opened whose client has got a response.
+    newest_answered: AtomicU64,
+    /// Times at which the connections of the [`WaitingMessage`]s were opened, each with a number that makes it unique.
+    waiting: Arc<Mutex<BTreeSet<(Moment, u64)>>>,
+    messages: AtomicU64,
+}
+
+/// A message that waits for the service's return, and whose client has closed. Newer connections let it go first until it is dropped.
+#[derive(Debug)]
+pub struct WaitingMessage {
+    waiting: Arc<Mutex<BTreeSet<(Moment, u64)>>>,
+    key: (Moment, u64),
+}
+
+impl Drop for WaitingMessage {
+    fn drop(&mut self) {
+        self.waiting.lock().remove(&self.key);
+    }
 }
 
 impl Dialogue {
-    /// Records that an endpoint has sent its first bytes on a connection.
-    pub fn responded(&self) {
+    /// Records that an endpoint has sent its first bytes on a connection, which was `opened` then unless its client has already left.
+    pub fn responded(&self, opened: Option<Moment>) {
         set(&self.has_responded);
+        if let Some(opened) = opened {
+            self.newest_answered
+                .fetch_max(opened.as_nanos(), Ordering::Relaxed);
+        }
+    }
+
+    /// True if a newer connection has got a response, which may have acknowledged a write that older data would undo.
+    pub fn has_overtaken(&self, opened: Moment) -> bool {
+        self.newest_answered.load(Ordering::Relaxed) > opened.as_nanos()
+    }
+
+    /// Records that the message of a connection which was `opened` then waits for the service's return.
+    pub fn line_up(&self, opened: Moment) -> WaitingMessage {
+        let key = (opened, self.messages.fetch_add(1, Ordering::Relaxed));
+        self.waiting.lock().insert(key);
+        WaitingMessage {
+            waiting: Arc::clone(&self.waiting),
+            key,
+        }
+    }
+
+    /// True if a message waits that is older than a connection which was `opened` then.
+    pub fn has_older_message(&self, opened: Moment) -> bool {
+        self.messages.load(Ordering::Relaxed) > 0
+            && (self.waiting.lock().first()).is_some_and(|(oldest, _)| *oldest < opened)
     }
 
     /// Records a connection that has ended in good order, on which only the client has sent bytes.

@@ -57,7 +57,7 @@ impl Cluster {
         };
         // An attempt that one endpoint refuses goes to another one, so clients are not told apart here.
         active_breaker
-            .admit(&Traits::none, event_cx.worker, event_cx.now, rng, |change| {
+            .admit(&Traits::default, event_cx.worker, event_cx.now, rng, |change| {
                 self.breaker_changed(index, guard, change, event_cx);
             })
             .map(Some)
@@ -96,7 +96,7 @@ impl Cluster {
             &active_breaker.settings,
             permit,
             outcome,
-            &Traits::none,
+            &Traits::default,
             event_cx.now,
         );
         if let Some(change) = &change {

@@ -15,6 +15,7 @@ use std::sync::{Arc, LazyLock, OnceLock};
 use bellwether_core::Moment;
 use bellwether_core::queue::fair::{Flow, Holders, Shares};
 use bellwether_core::queue::line::{Line, LineLength, Spot};
+use bellwether_core::queue::order::{Fate, STANDING};
 use bellwether_core::shed::Priority;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -82,6 +83,9 @@ struct QueuedRequest {
     something: Notify,
     /// True if the waiter was removed from the queue.
     out: AtomicBool,
+    /// True if the waiter itself has been held back. [`Shares`] counts different operations in one entry, and a healthy one must
+    /// not be passed over because it has the entry of one that hangs.
+    was_held_back: AtomicBool,
 }
 
 impl QueuedRequest {
@@ -94,6 +98,17 @@ impl QueuedRequest {
         this.out.store(true, Ordering::Relaxed);
         this.something.notify_one();
     }
+}
+
+/// Result of a waiter's try to get a place.
+#[derive(Debug)]
+pub enum Turn<T> {
+    /// It has a place.
+    Entered(T),
+    /// No place is free.
+    Full,
+    /// Its operation may not have another place, so the next waiter should try.
+    HeldBack,
 }
 
 /// Reason why a request stopped waiting without a place.
@@ -114,11 +129,21 @@ pub struct QueueOptions {
     pub until: Moment,
     /// Number of waiters at which the queue is full.
     pub capacity: u32,
+    /// True if clients are already known to give up, so that the newest request is served first from the start.
+    pub is_overloaded: bool,
 }
 
 impl RequestQueue {
-    pub(super) fn set_fifo(&self, is_fifo: bool) {
-        self.line.lock().set_fifo(is_fifo);
+    /// Learns how a request has ended that joined the queue at `since`, which decides the [order](bellwether_core::queue::order).
+    pub fn record(&self, priority: Priority, fate: Fate, since: Moment, now: Moment) {
+        if self.waiting() > 0 {
+            self.line.lock().record(priority, fate, since, now);
+        }
+    }
+
+    /// True if waiting requests are being lost.
+    pub fn is_overloaded(&self) -> bool {
+        self.waiting() > 0 && self.line.lock().is_overloaded()
     }
 
     /// Number of waiters.
@@ -143,13 +168,17 @@ impl RequestQueue {
         holders.note(self.shares.held(flow), operation, caller, now);
     }
 
+    /// True if a request has ever had to wait.
+    pub(super) fn has_had_waiters(&self) -> bool {
+        self.holders.get().is_some()
+    }
+
     /// Sentences that name who holds most of the slots, if anybody does.
     pub fn describe_holders(&self, now: Moment) -> Option<String> {
         self.holders.get()?.lock().describe(now)
     }
 
-    /// Waits until `enter` finds a place, behind the flows that hold fewer slots. `enter` is called on this worker only, and
-    /// may [hold the flow back](Shares::hold_back).
+    /// Waits until `enter` finds a place, behind the flows that hold fewer slots. `enter` is called on this worker only.
     ///
     /// # Errors
     /// The reason why no place was found. Dropping the future leaves the queue.
@@ -158,12 +187,12 @@ impl RequestQueue {
         flow: Flow,
         wait_limit: QueueOptions,
         wheel: &Wheel,
-        mut enter: impl FnMut() -> Option<T>,
+        mut enter: impl FnMut() -> Turn<T>,
     ) -> Result<T, QueueRejection> {
         self.clock.get_or_init(|| wheel.clock());
         let now = wheel.now();
         if self.outranks_all(wait_limit.priority, now)
-            && let Some(entered) = enter()
+            && let Turn::Entered(entered) = enter()
         {
             return Ok(entered);
         }
@@ -176,13 +205,23 @@ impl RequestQueue {
             // No place is released when another endpoint becomes usable.
             self.wake_next();
         }
-        loop {
-            if may_try && let Some(entered) = enter() {
-                return Ok(entered);
+        let note_loss = || {
+            if wheel.recent().since(now) >= STANDING {
+                self.line.lock().serve_newest_first(wait_limit.priority);
             }
-            if may_try && self.shares.rank(flow).is_none() {
-                // The place that this waiter may not have is for the next one.
-                self.wake_next();
+        };
+        loop {
+            if may_try {
+                match enter() {
+                    Turn::Entered(entered) => {
+                        if self.waiting() >= wait_limit.capacity {
+                            note_loss();
+                        }
+                        return Ok(entered);
+                    }
+                    Turn::Full => {}
+                    Turn::HeldBack => standing.hold_back(),
+                }
             }
             let told = standing.told.something.notified();
             let mut told = std::pin::pin!(told);
@@ -196,6 +235,7 @@ impl RequestQueue {
             // Before the clock, because a waiter is also put out when its time has passed.
             let is_out = standing.told.out.load(Ordering::Relaxed);
             if !may_try || wheel.now() >= standing.spot.until() {
+                note_loss();
                 return Err(QueueRejection::Late);
             }
             if is_out {
@@ -221,7 +261,15 @@ impl RequestQueue {
     }
 
     fn next<'a>(&self, line: &'a mut Line<Waiter>, now: Moment) -> Option<(Spot, &'a Waiter)> {
-        line.next(now, QueuedRequest::put_out, |(flow, _)| self.shares.rank(*flow))
+        line.next(now, QueuedRequest::put_out, |waiter| self.rank(waiter))
+    }
+
+    fn rank(&self, (flow, request): &Waiter) -> Option<u32> {
+        // Ordering: Relaxed; the waiter takes the lock of the line after it has set the flag.
+        match request.was_held_back.load(Ordering::Relaxed) {
+            true => self.shares.rank(*flow),
+            false => Some(self.shares.weight(*flow)),
+        }
     }
 
     /// True if all waiters have a lower priority.
@@ -237,6 +285,7 @@ impl RequestQueue {
             priority,
             until,
             capacity,
+            is_overloaded,
         } = wait_limit;
         let mut line = self.line.lock();
         let push = |line: &mut Line<Waiter>, waiter| {
@@ -253,11 +302,14 @@ impl RequestQueue {
             Ok(spot) => spot,
             Err(_) if line.len() != capacity as usize => return None,
             Err(waiter) => {
-                let heavier = line.displace(priority, &waiter, |(flow, _)| self.shares.rank(*flow))?;
+                let heavier = line.displace(priority, &waiter, |waiter| self.rank(waiter))?;
                 QueuedRequest::put_out(heavier);
                 push(&mut line, waiter).ok()?
             }
         };
+        if is_overloaded {
+            line.serve_newest_first(priority);
+        }
         drop(line);
         self.waiting.join();
         Some(QueueEntry {
@@ -278,6 +330,13 @@ struct QueueEntry<'a> {
 }
 
 impl QueueEntry<'_> {
+    /// Leaves the place that this waiter may not have to the next one.
+    fn hold_back(&self) {
+        self.told.was_held_back.store(true, Ordering::Relaxed);
+        self.gate.shares.hold_back(self.flow);
+        self.gate.wake_next();
+    }
+
     fn is_next(&self, now: Moment) -> bool {
         let mut line = self.gate.line.lock();
         self.gate

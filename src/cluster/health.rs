@@ -200,7 +200,6 @@ impl Cluster {
 
     /// Begins or ends panic, depending on how many endpoints are available. Picks read the result without waiting for it.
     pub fn weigh(&self, event_cx: EventContext<'_>) {
-        self.share_starts(event_cx.now);
         let (available, total) = self.standing();
         // Panic ends when its settings are removed meanwhile.
         let settings = self.settings.panic.unwrap_or(panic::PanicSettings {

@@ -52,13 +52,13 @@ use bellwether_core::limit::RequestClass;
 pub use bellwether_core::pick::NoPick;
 use bellwether_core::pick::{self, AttemptNeeds, PickReason, Preference, Probing};
 use bellwether_core::shed::Priority;
-use bellwether_core::slow_start::{self, SlowStart};
-use bellwether_core::written::Key;
+use bellwether_core::slow_start::SlowStart;
 use bellwether_core::{Mode, Moment, Prng, panic};
 use smallvec::SmallVec;
 
 pub use self::accept_queue::with_time_left;
-pub use self::gate::{QueueOptions, QueueRejection, RequestQueue};
+pub use self::dialogue::WaitingMessage;
+pub use self::gate::{QueueOptions, QueueRejection, RequestQueue, Turn};
 use self::group::Leadership;
 pub use self::mesh::{MeshHop, MeshSettings};
 pub use self::overload::{OverloadOptions, OverloadState, QueuedBytes};
@@ -143,6 +143,26 @@ impl Cluster {
             || self.settings.max_in_flight_per_endpoint.is_some()
             || self.settings.max_connections.is_some()
             || self.settings.adaptive.is_some()
+    }
+
+    /// The endpoints with these IDs, if a request has another that is no worse. A key belongs to one endpoint.
+    pub fn avoidable(&self, ids: &[u64], ask: &Ask<'_>) -> Tried {
+        if ids.is_empty() || ask.needs.hash.is_some() {
+            return Tried::new();
+        }
+        let all = || self.endpoints.iter().enumerate();
+        let avoided = || all().filter(|(_, endpoint)| ids.contains(&endpoint.state.id));
+        let priority = avoided().map(|(_, endpoint)| endpoint.priority).min();
+        let has_other = all().any(|(index, other)| {
+            !ids.contains(&other.state.id)
+                && other.is_usable()
+                && ask.admits(index)
+                && Some(other.priority) <= priority
+        });
+        avoided()
+            .filter(|_| has_other)
+            .map(|(index, _)| index as u32)
+            .collect()
     }
 
     /// True if requests from before a limit was added may still count towards it.
@@ -297,11 +317,13 @@ impl Cluster {
         }
     }
 
-    /// Number of exchanges that `max_connections_per_endpoint` can carry, as far as the protocol of the connections is known.
+    /// Number of exchanges that `max_connections_per_endpoint` can carry beside the open tunnels, as far as the protocol of the
+    /// connections is known.
     #[inline]
     fn connection_capacity(&self, endpoint: &EndpointState) -> Option<u32> {
         let connections = self.state.latest_limits.of_connections(&self.settings)?;
-        Some(connections.saturating_add(endpoint.connections.further_streams()))
+        let exchanges = connections.saturating_add(endpoint.connections.further_streams());
+        Some(exchanges.saturating_sub(endpoint.places.tunnels()))
     }
 
     /// Takes a place at an endpoint; `Some(None)` where there is no limit, `None` where the limit is reached.
@@ -413,32 +435,6 @@ impl Cluster {
             .max()
     }
 
-    /// Recomputes the lower bound of the slow-start factor from the share of endpoints in slow start, so that the others do not
-    /// have to carry too much. Only the first priority with a usable endpoint counts: the others get no traffic.
-    pub(crate) fn share_starts(&self, now: Moment) {
-        let Some(window) = self.settings.slow_start else {
-            return;
-        };
-        let serving = || self.endpoints.iter().filter(|endpoint| endpoint.is_usable());
-        let Some(first) = serving().map(|endpoint| endpoint.priority).min() else {
-            return;
-        };
-        let (mut total, mut starting) = (0.0, 0.0);
-        for endpoint in serving().filter(|endpoint| endpoint.priority == first) {
-            let (weight, entered) = (endpoint.weight as f32, endpoint.state.arbiter.entered());
-            total += weight;
-            if entered > Moment::ZERO && now.since(entered) < window {
-                starting += weight;
-            }
-        }
-        let least = match self.settings.written.has(Key::SlowStart) {
-            true => 0.0,
-            false => slow_start::floor(total, starting),
-        };
-        // Ordering: Relaxed; a lone value.
-        self.state.least_start.store(least.to_bits(), Ordering::Relaxed);
-    }
-
     /// True if no endpoint is in service and, by the panic settings, all of them are used therefore.
     pub fn asks_all(&self) -> bool {
         let settings = self.settings.panic.as_ref();
@@ -503,10 +499,7 @@ impl pick::Candidates for ClusterCandidates<'_> {
         let factor = arbiter.factor() / self.cluster.state.greatest_share();
         let entered = arbiter.entered();
         match self.cluster.settings.slow_start {
-            Some(window) if entered > Moment::ZERO => {
-                let start = SlowStart { window }.factor(entered, now);
-                factor * start.max(self.cluster.state.least_start())
-            }
+            Some(window) if entered > Moment::ZERO => factor * SlowStart { window }.factor(entered, now),
             _ => factor,
         }
     }
@@ -524,7 +517,7 @@ impl pick::Candidates for ClusterCandidates<'_> {
         let state = &self.cluster.endpoints[index].state;
         let (asked, ask) = (state.asked_at_most(), self.ask);
         let limit = self.cluster.endpoint_limit(state, ask.priority);
-        (asked != u32::MAX && state.load.in_flight() >= asked)
+        (asked != u32::MAX && state.load.in_flight() >= asked.saturating_add(state.places.tunnels()))
             || limit.is_some_and(|limit| state.places.in_flight() >= limit)
     }
 

@@ -41,7 +41,7 @@ impl OverloadState {
         let add = |queued: u64| Some(queued + bytes).filter(|sum| *sum <= MOST_QUEUED_BYTES);
         let added = self
             .queued_bytes
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, add);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, add);
         added.is_ok().then(|| QueuedBytes { state: self, bytes })
     }
 

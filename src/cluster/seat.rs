@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use bellwether_core::limit::{PlaceOwner, Places, Seat};
+use bellwether_core::limit::{PlaceOwner, Places, Seat, Tunnel};
 
+use super::Cluster;
 use super::endpoint::EndpointState;
 use super::state::ClusterState;
 
@@ -37,5 +38,13 @@ impl PlaceOwner for ClusterPlaces {
 
     fn freed(&self) {
         self.cluster.gate.freed();
+    }
+}
+
+impl Cluster {
+    /// Counts an upgraded connection at the cluster and at an endpoint, in place of its seats.
+    pub fn open_tunnel(&self, index: usize) -> [Tunnel<ClusterPlaces>; 2] {
+        [None, Some(&self.endpoints[index].state)]
+            .map(|endpoint| Tunnel::open(ClusterPlaces::new(&self.state, endpoint)))
     }
 }

@@ -121,6 +121,15 @@ pub struct ClusterSettings {
 impl ClusterSettings {
     /// Value of `max_idle` with which the number of idle connections follows the load.
     pub const IDLE_AS_NEEDED: usize = usize::MAX;
+
+    /// Longest wait of a request that could be served elsewhere instead: by a fallback cluster, or, if it has its place and only
+    /// lacks a connection, by another endpoint.
+    pub fn short_wait(&self) -> Duration {
+        match self.written.has(Key::QueueTimeout) {
+            true => self.queue_timeout,
+            false => self.queue_timeout.min(Duration::from_secs(1)),
+        }
+    }
 }
 
 /// Settings of a limit that follows response times.
@@ -140,10 +149,6 @@ impl Cluster {
         let keys = self.settings.written;
         self.state.latest_limits.set(&self.settings);
         self.state.gate.freed();
-        let is_fifo = keys.has(Key::QueueTimeout);
-        if self.state.written.replace(keys).has(Key::QueueTimeout) != is_fifo {
-            self.state.gate.set_fifo(is_fifo);
-        }
         for stats in (self.endpoints.iter()).filter_map(|endpoint| endpoint.stats.as_ref()) {
             stats.set_written(keys);
         }

@@ -13,7 +13,6 @@ use bellwether_core::pages::QuickPages;
 use bellwether_core::panic::Panic;
 use bellwether_core::standby::LastPass;
 use bellwether_core::versioned::VersionedState;
-use bellwether_core::written::AtomicKeys;
 
 use super::gate::RequestQueue;
 use super::group::Group;
@@ -26,8 +25,6 @@ pub struct ClusterState {
     pub(super) gate: RequestQueue,
     pub(super) bulkhead: LazyLock<Box<bellwether_core::bulkhead::Bulkhead>>,
     pub(super) latest_limits: super::gate::LatestLimits,
-    /// Keys by which the queue was last set up.
-    pub(super) written: AtomicKeys,
     pub(super) last_pass: LastPass,
     pub(super) postgres: LazyLock<Arc<crate::postgres::Shared>>,
     pub(super) adaptive: OnceLock<Box<Adaptive>>,
@@ -36,14 +33,14 @@ pub struct ClusterState {
     pub(super) panic: Panic,
     /// `f32` bits: the greatest multiple of its weight, above 1, that an endpoint has asked for; 0 if none has.
     pub(super) greatest: AtomicU32,
-    /// `f32` bits: lower bound of the slow-start factor of all endpoints.
-    pub(super) least_start: AtomicU32,
     /// Number of lines that ejections have written to the log lately.
     pub(super) lines: LogLineCount,
     /// True if any endpoint may be ejected.
     pub(super) any_out: AtomicBool,
     /// Number of requests that wait for an endpoint to accept connections again.
     awaiting_return: AtomicU32,
+    /// Number of requests that have been waiting for some time for another one's response, to share it through the cache.
+    awaiting_fetch: AtomicU32,
     /// Whether the service responds on TCP connections.
     pub dialogue: super::dialogue::Dialogue,
     /// True if the breaker of any endpoint may refuse.
@@ -69,6 +66,24 @@ impl ClusterState {
     /// State of the group and its leader, if the cluster has ever had a group.
     pub fn known_group(&self) -> Option<&Arc<Group>> {
         self.group.get()
+    }
+
+    /// Number of requests that would be waiting at the endpoints if their route had no cache.
+    pub fn awaiting_fetch(&self) -> u32 {
+        // Ordering: Relaxed, here and below; for display.
+        self.awaiting_fetch.load(Ordering::Relaxed)
+    }
+
+    /// Counts such a request for as long as the result lives.
+    pub fn await_fetch(&self) -> impl Drop {
+        struct Counted<'a>(&'a AtomicU32);
+        impl Drop for Counted<'_> {
+            fn drop(&mut self) {
+                self.0.fetch_sub(1, Ordering::Relaxed);
+            }
+        }
+        self.awaiting_fetch.fetch_add(1, Ordering::Relaxed);
+        Counted(&self.awaiting_fetch)
     }
 
     /// Takes a place among the requests that wait because every endpoint refuses connections; none if there are too many.
@@ -99,12 +114,6 @@ impl ClusterState {
     pub(super) fn set_greatest_share(&self, share: f32) {
         // Ordering: Relaxed, as above.
         self.greatest.store(share.to_bits(), Ordering::Relaxed);
-    }
-
-    /// Lower bound of the slow-start factor, so that the remaining endpoints are not overrun.
-    pub(super) fn least_start(&self) -> f32 {
-        // Ordering: Relaxed; a lone value.
-        f32::from_bits(self.least_start.load(Ordering::Relaxed))
     }
 
     /// Retry budget that all routes to the cluster share.

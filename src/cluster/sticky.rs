@@ -1,5 +1,6 @@
 //! Requests whose sticky cookie names an endpoint.
 
+use bellwether_consistency::group::Operation;
 use bellwether_core::Moment;
 use bellwether_core::arbiter::OpinionSource;
 use bellwether_core::breaker::AdmissionForecast;
@@ -24,7 +25,7 @@ impl Cluster {
         self.endpoints.get(index).is_some_and(|endpoint| {
             !endpoint.is_out_for_cookies()
                 && endpoint.state.last_response.reachability() == Reachability::Accepts
-                && !self.is_outranked(index, None, now)
+                && !self.is_outranked(index, Operation::Read, None, now)
         })
     }
 
@@ -33,12 +34,13 @@ impl Cluster {
     pub fn enter_at(
         &self,
         index: usize,
+        operation: Operation,
         ask: &Ask<'_>,
         now: Moment,
     ) -> Option<Result<(Option<ClusterSeat>, Picked), NoPick>> {
         let endpoint = self.endpoints.get(index)?;
         if endpoint.is_out_for_cookies()
-            || (ask.among.is_none() && self.is_outranked(index, ask.guard, now))
+            || (ask.among.is_none() && self.is_outranked(index, operation, ask.guard, now))
             || matches!(endpoint.forecast(ask.guard, now), AdmissionForecast::Shut(_))
             || endpoint.state.load.in_flight() >= endpoint.state.asked_at_most()
         {

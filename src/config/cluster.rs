@@ -92,8 +92,8 @@ object! {
         outlier_detection: Sp<Option<Arc<OutlierDetection>>> = "{}" as "on" for tenants;
         /// Whether unhealthy endpoints are used as a last resort when too few healthy ones are left. Unless you set this explicitly, an endpoint that looks like a database standby gets no writes.
         panic: Sp<Option<Panic>> = "{}" as "on, 0%" for tenants;
-        /// The time over which a new or recovered endpoint ramps up to its full share of the traffic.
-        slow_start: Sp<Option<Duration>> = "10s" for tenants;
+        /// The time over which a new or recovered endpoint ramps up to its full share of the traffic, starting at a tenth. Set it for a service that needs to warm up.
+        slow_start: Sp<Option<Duration>> = "off" for tenants;
         /// The time limit for connecting to an endpoint, including the TLS handshake. `auto` allows 1 s, or up to 30 s while a busy endpoint is still accepting other connections, plus 5 s for TLS.
         connect_timeout: Sp<WordOr<Auto, Duration>> = "auto" in (1, u32::MAX) for tenants;
         /// How connections to endpoints are limited, reused and kept alive.
@@ -437,8 +437,8 @@ object! {
         max_in_flight_per_endpoint: Sp<Option<u32>> = "off" in (1, u32::MAX) for tenants;
         /// The maximum number of requests that can wait in the queue. Further requests get 503.
         max_queue: Sp<u32> = "1024" as "1024, and 65536 for the automatic overload protection" in (0, 1_000_000) for tenants;
-        /// How long a request may wait in the queue before it gets 503. Unless you set this explicitly, a slow operation may wait twice as long as it normally takes, no request waits for more than a quarter of its remaining time, and the queue is fair rather than in order of arrival.
-        queue_timeout: Sp<Duration> = "1s" for tenants;
+        /// How long a request may wait in the queue before it gets 503. Unless you set this explicitly, the last quarter of the route's `timeout` is left for the response, and a request that a fallback cluster would take waits for only 1 s.
+        queue_timeout: Sp<Duration> = "15s" for tenants;
     }
 }
 

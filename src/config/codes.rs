@@ -139,6 +139,7 @@ pub const CODES: &[(&str, &str)] = &[
         "A transaction step depends on a response that may not have arrived yet.",
     ),
     ("E0518", "HTTP/3 is enabled on a listener that cannot support it."),
+    ("E0519", "The hash of a PostgreSQL password cannot be used."),
     (
         "E0540",
         "A safe method such as GET runs a transaction, so a crawler could trigger it.",

@@ -1,5 +1,6 @@
 //! Content that the proxy holds itself, as written: folders of files, buffers for bodies, and the cache.
 
+use bellwether_route::HashKey;
 use std::time::Duration;
 
 use super::table::{Many, Map, Sp, object};
@@ -48,6 +49,10 @@ object! {
         stale_if_error: Sp<Option<WordOr<Auto, Duration>>> = "auto" for tenants;
         /// How long an expired response is still served while it is refreshed in the background, unless it has its own `stale-while-revalidate`.
         stale_while_revalidate: Sp<Duration> = "0s" for tenants;
+        /// [Headers and cookies](cache.md#choose-what-the-key-contains) on which responses do not depend, such as `cookie:_ga`. They no longer count as credentials.
+        ignore: Option<Sp<Many<HashKey>>> = none for tenants;
+        /// Parts of the request that are added to the cache key, such as `header:x-tenant`. Each value gets its own responses, and no longer counts as a credential.
+        key: Option<Sp<Many<HashKey>>> = none for tenants;
         /// Responses with a larger body are passed on without being stored.
         max_response_size: Sp<Size> = "4MiB" for tenants;
     }

@@ -8,13 +8,14 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_core::Mode;
 use bellwether_core::balance::BalancePolicy;
 use http::HeaderName;
 
 use super::cluster::Cluster;
 use super::diagnostic::{Diagnostics, Span};
-use super::edge::ForwardAuth;
-use super::policy::{BreakerScope, CircuitBreaker, Policy};
+use super::edge::{ForwardAuth, StatusOr};
+use super::policy::{BreakerScope, CircuitBreaker, Fallback, FallbackWhen, Policy};
 use super::process::Runtime;
 use super::route::{DirectResponse, HeaderEdits, Route};
 use super::table::{Cx, Lower as _, Many, Map, Sp};
@@ -157,13 +158,25 @@ fn complete_hold(cluster: &mut Cluster, outlasts_patroni: bool) {
 /// Fills in the defaults that depend on other keys of the policy.
 pub(super) fn complete_policy(policy: &mut Policy) {
     complete_backoff(policy);
+    let acts = policy.circuit_breaker.is_written() || policy.fallback.value.as_deref().is_some_and(diverts);
     if let Some(breaker) = &mut policy.circuit_breaker.value {
         let mut completed = CircuitBreaker::clone(breaker);
-        complete(&mut completed);
+        complete(&mut completed, acts);
         // An unchanged block stays shared.
         if completed != **breaker {
             *breaker = completed.into();
         }
+    }
+}
+
+/// True if an open breaker has something better than an error to offer, or the operator has asked for this page by name.
+fn diverts(fallback: &Fallback) -> bool {
+    let lists = |word| (fallback.when.iter()).any(|when| when.value == StatusOr::Word(word));
+    let is_error_page = (fallback.direct_response.as_ref())
+        .is_some_and(|page| !page.status.is_written() || page.status.value >= 400);
+    match is_error_page {
+        true => fallback.when.is_written() && lists(FallbackWhen::BreakerOpen),
+        false => lists(FallbackWhen::BreakerOpen) || lists(FallbackWhen::ProxyError),
     }
 }
 
@@ -324,10 +337,13 @@ fn complete_backoff(policy: &mut Policy) {
 }
 
 /// Fills in the defaults of a circuit breaker that depend on its other settings: on its scope, and on whether it has
-/// rules besides a total outage.
-pub(super) fn complete(breaker: &mut CircuitBreaker) {
+/// rules besides a total outage. One that `acts` enforces unless its mode is explicit.
+pub(super) fn complete(breaker: &mut CircuitBreaker, acts: bool) {
     const HALF: Percent = Percent { ppm: 500_000 };
 
+    if acts {
+        unless_written(&mut breaker.mode, Mode::Enforce);
+    }
     let is_of_endpoints = match breaker.scope.value {
         BreakerScope::Endpoint | BreakerScope::RouteEndpoint => true,
         BreakerScope::Route | BreakerScope::Cluster => false,

@@ -103,7 +103,7 @@ object! {
         max_duration: Sp<Option<Duration>> = "off" in (1, u32::MAX) for tenants;
         /// Retries failed requests, on another endpoint if there is one. A number sets the maximum number of retries.
         retry: Sp<Option<Arc<Retry>>> = "1" for tenants;
-        /// Rejects requests immediately with 503 while the service is down, instead of sending it more.
+        /// Detects that the service is down. The default breaker rejects nothing, and only diverts requests to a `fallback`. One that you configure, if only as `{ mode: enforce }`, responds with 503 immediately while it is open.
         circuit_breaker: Sp<Option<Arc<CircuitBreaker>>> = "{}" as "on" for tenants;
         /// Restricts access by IP address, client certificate, password, authentication service or JWT. If you give a list, a request has to satisfy any one entry.
         allow: Sp<AllowList<AllowEntry>> = "off" for tenants;
@@ -214,8 +214,8 @@ object! {
 object! {
     /// A [circuit breaker](resilience.md#circuit-breakers) opens when a service keeps failing, and then rejects requests with 503. After a while it becomes half-open, and lets a few requests through as probes to see whether it can close. By default, it opens only if all requests fail.
     CircuitBreaker = "circuit_breaker" {
-        /// `observe` only reports what the breaker would do, in metrics and events, and rejects nothing.
-        mode: Sp<Mode> = "enforce" for tenants;
+        /// `observe` only reports what the breaker would do, in metrics and events, and rejects nothing. That is the mode of the default breaker, unless the route has a `fallback` to divert requests to.
+        mode: Sp<Mode> = "observe" as "enforce" for tenants;
         /// Whether there is one breaker for each route, cluster, endpoint, or pair of route and endpoint. The last two are called per-endpoint breakers. With a `leader`, reads and writes have separate breakers.
         scope: Sp<BreakerScope> = "route" for tenants;
         /// Opens the breaker when all requests, and at least ten, have failed for this long. It is off by default if you set `failure_rate` or `consecutive_failures`, and for per-endpoint breakers.
@@ -232,13 +232,13 @@ object! {
         window: Sp<Duration> = "10s" in (1, u32::MAX) for tenants;
         /// The number of requests that `window` must contain before a rate can open the breaker.
         min_requests: Sp<u32> = "20" in (1, 1_000_000) for tenants;
-        /// How long the breaker stays open before it lets a probe through. Unless you set this explicitly, the default breaker probes every 150 to 200 ms early in an outage, and a per-endpoint breaker waits 5 s.
+        /// How long the breaker stays open before it lets a probe through. The default is 5 s for a per-endpoint breaker.
         open_duration: Sp<Duration> = "1s" in (1, u32::MAX) for tenants;
         /// If this is longer than `open_duration`, the open time doubles whenever the breaker reopens, up to this limit. The default is 60 s for a per-endpoint breaker without an explicit `open_duration`.
         max_open_duration: Sp<Duration> = "1s" as "as `open_duration`" in (1, u32::MAX) for tenants;
         /// The number of probes that decide whether the breaker closes. One failure reopens it, unless `failure_rate` tolerates more. The default is 3 if you set a threshold other than `outage`.
         half_open_requests: Sp<u32> = "1" in (1, 1_000) for tenants;
-        /// The maximum number of concurrent probes. A probe stops counting once it has gone unanswered for `open_duration`.
+        /// The maximum number of concurrent probes. A probe stops counting once it has gone unanswered for a second, or for `open_duration` if you set this explicitly.
         half_open_max_in_flight: Sp<u32> = "1" in (1, 1_000) for tenants;
         /// The time over which traffic is gradually restored after the probes have succeeded. Per-endpoint breakers use the cluster's `slow_start` instead.
         ramp: Sp<Option<Duration>> = "off" for tenants;

@@ -17,7 +17,7 @@ object! {
         consistency: Sp<PostgresConsistency> = "leader" for tenants;
         /// The client addresses that may connect.
         allow: Sp<AllowList<AddressItem>> = "off";
-        /// The password of each database role. Use this if `leader.user` cannot read password verifiers from the server, as on managed services.
+        /// The password of each database role, or its SCRAM or MD5 hash as in PgBouncer's `userlist.txt`. Use this if `leader.user` cannot read password verifiers from the server, as on managed services.
         users: Option<Sp<Map<Secret>>> = none;
         /// Closes a session that has run no transaction for this long.
         idle_timeout: Sp<Option<Duration>> = "off" in (1, u32::MAX) for tenants;
@@ -86,7 +86,7 @@ impl ListenerPostgres {
     pub fn breaker(&self) -> Option<CircuitBreaker> {
         let mut breaker = self.circuit_breaker.value.clone()?;
         breaker.scope.value = BreakerScope::Endpoint;
-        effective::complete(&mut breaker);
+        effective::complete(&mut breaker, true);
         Some(breaker)
     }
 }

@@ -77,8 +77,8 @@ object! {
     Overload = "runtime.overload" {
         /// `observe` only reports the overload level, and sheds nothing.
         mode: Sp<Mode> = "enforce";
-        /// The memory that the proxy may use. It sheds load in stages as it approaches this amount.
-        max_memory: Option<Sp<Size>> = none as "limit of the control group, else physical memory";
+        /// The resident memory that the process may use. As it approaches this amount, it first shrinks the cache and then sheds load in stages.
+        max_memory: Option<Sp<Size>> = none as "what other processes leave of the control group's limit, if there is one";
     }
 }
 

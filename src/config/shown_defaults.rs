@@ -363,7 +363,7 @@ clusters: { app: { endpoints: [127.0.0.1:1], slow_start: 10s } }
             .unwrap()
             .trim();
         for comment in ["", "# default", "# default, unless changed (by us)"] {
-            let document = edited(line, &format!("queue_timeout: 1s  {comment}"));
+            let document = edited(line, &format!("queue_timeout: 15s  {comment}"));
             assert!(
                 document.effective.clusters[0].1.limits.queue_timeout.is_written(),
                 "{comment}"
@@ -375,7 +375,7 @@ clusters: { app: { endpoints: [127.0.0.1:1], slow_start: 10s } }
     fn a_mistake_on_a_marked_line_is_reported() {
         let shown = show::yaml(&read(FILE), None, false).unwrap();
         for mistake in ["queue_timeout: soon", "queue_timeuot: 1s", "queue_timeout:"] {
-            let text = shown.replace("queue_timeout: 1s", mistake);
+            let text = shown.replace("queue_timeout: 15s", mistake);
             let found = read_bytes("x.yaml", text.as_bytes()).unwrap_err();
             assert!(
                 mistake.contains(found.sources.slice(found.sorted()[0].span())),

@@ -1066,8 +1066,10 @@ pub(crate) fn lower_object<T>(
                 .push(Diagnostic::error("E0313", message).at(node.span, advice!("write " Yaml("true"))));
             return None;
         }
-        NodeKind::Scalar(_) if short.is_some() => {
-            synthetic = [for_short(short.unwrap_or_default(), node)];
+        NodeKind::Scalar(_) | NodeKind::List(_)
+            if let Some(short) = short.filter(|short| fits_short(node, short, table)) =>
+        {
+            synthetic = [for_short(short, node)];
             &synthetic
         }
         _ => {
@@ -1079,6 +1081,12 @@ pub(crate) fn lower_object<T>(
     let value = fill(&mut block, cx);
     block.finish(table, cx);
     value
+}
+
+/// True if the key for which a bare value stands can take this one.
+fn fits_short(node: &Node, short: &str, table: fn() -> Table) -> bool {
+    let takes_list = |row: &TableRow| row.key == short && matches!(row.ty, FieldType::Many(_));
+    matches!(node.kind, NodeKind::Scalar(_)) || table().rows.iter().any(takes_list)
 }
 
 /// Entry for which a bare value stands.

@@ -407,7 +407,7 @@ impl Builder<'_> {
     /// Processes an event. `None` ends the work; the reason has been reported.
     fn take(&mut self, event: Event<'_>, at: Span) -> Option<()> {
         match event {
-            Event::DocumentStart(..) => {
+            Event::DocumentStart { .. } => {
                 self.documents += 1;
                 if self.documents > 1 {
                     self.out.push(
@@ -423,11 +423,16 @@ impl Builder<'_> {
                     return None;
                 }
             }
-            Event::Scalar(text, style, anchor, _) => {
+            Event::Scalar {
+                value,
+                style,
+                anchor_id,
+                ..
+            } => {
                 let style = match style {
-                    ScalarStyle::SingleQuoted => Style::Single,
-                    ScalarStyle::DoubleQuoted => Style::Double,
-                    ScalarStyle::Literal | ScalarStyle::Folded => Style::Block,
+                    ScalarStyle::SingleQuoted { .. } => Style::Single,
+                    ScalarStyle::DoubleQuoted { .. } => Style::Double,
+                    ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. } => Style::Block,
                     _ => Style::Plain,
                 };
                 // The parser returns `~` for a missing value.
@@ -435,17 +440,17 @@ impl Builder<'_> {
                     NodeKind::Empty
                 } else {
                     NodeKind::Scalar(ScalarText {
-                        text: text.as_ref().into(),
+                        text: value.as_ref().into(),
                         style,
                     })
                 };
-                self.place(Node { span: at, kind }, anchor)?;
+                self.place(Node { span: at, kind }, anchor_id)?;
             }
-            Event::SequenceStart(_, anchor, _) => self.begin(at, anchor, None)?,
-            Event::MappingStart(_, anchor, _) => self.begin(at, anchor, Some((Vec::new(), None)))?,
-            Event::SequenceEnd | Event::MappingEnd => self.end(at)?,
-            Event::Alias(id) => self.repeat(id, at)?,
-            Event::UnresolvedAlias(name) => {
+            Event::SequenceStart { anchor_id, .. } => self.begin(at, anchor_id, None)?,
+            Event::MappingStart { anchor_id, .. } => self.begin(at, anchor_id, Some((Vec::new(), None)))?,
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.end(at)?,
+            Event::Alias { anchor_id, .. } => self.repeat(anchor_id, at)?,
+            Event::UnresolvedAlias { name, .. } => {
                 // Continue with the probable meaning, so that the rest of the file is still checked.
                 self.out.push(bare_star(at, &name));
                 let text = format!("*{name}");

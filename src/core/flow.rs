@@ -55,7 +55,7 @@ impl WindowBudget {
             let limit = self.limit.load(Ordering::Relaxed);
             _ = self
                 .used
-                .fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
                     let others = used - u64::from(held);
                     let share = u32::try_from(limit.saturating_sub(others) / SHARE).unwrap_or(u32::MAX);
                     granted = wanted.min(share).max(kept);

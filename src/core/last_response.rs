@@ -33,6 +33,8 @@ pub struct LastResponse {
     crashed: AtomicU64,
     /// Time at which a connection last broke under a request.
     broken: AtomicU64,
+    /// True if the latest write has failed or is overdue.
+    has_failed_write: AtomicBool,
 }
 
 /// Result of the latest try to connect.
@@ -59,6 +61,7 @@ impl LastResponse {
             looked: AtomicU64::new(0),
             crashed: AtomicU64::new(0),
             broken: AtomicU64::new(0),
+            has_failed_write: AtomicBool::new(false),
         }
     }
 
@@ -77,6 +80,25 @@ impl LastResponse {
             AttemptOutcome::Failure(Origin::Remote) => self.unconnected.store(0, Ordering::Relaxed),
             AttemptOutcome::Ignored => {}
         }
+    }
+
+    /// Records the outcome of a write. A 429 says nothing about the endpoint, whereas a 503 is a failure even with `Retry-After`.
+    pub fn record_write(&self, outcome: AttemptOutcome, kind: FailureStage) {
+        let has_failed = match outcome {
+            AttemptOutcome::Success | AttemptOutcome::Slow => false,
+            AttemptOutcome::Failure(_) => true,
+            AttemptOutcome::Pushback(_) if kind == FailureStage::Gateway => true,
+            AttemptOutcome::Pushback(_) | AttemptOutcome::Ignored => return,
+        };
+        if self.has_failed_write() != has_failed {
+            self.has_failed_write.store(has_failed, Ordering::Relaxed);
+        }
+    }
+
+    /// True if the latest write has failed.
+    #[must_use]
+    pub fn has_failed_write(&self) -> bool {
+        self.has_failed_write.load(Ordering::Relaxed)
     }
 
     /// Records a failed try to connect at `now`.

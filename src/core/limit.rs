@@ -6,7 +6,7 @@
 //! every call: a setting, the present value of [`adaptive`](crate::adaptive), or the part that a
 //! [`Priority`](crate::shed::Priority) may use.
 //!
-//! A limit counts every exchange, however long it lasts. [`Places`] also counts each class, because the adaptive limit follows
+//! A limit counts every exchange that has a [`Seat`], however long it lasts. [`Places`] also counts each class, because the adaptive limit follows
 //! response times and so concerns only brief exchanges.
 //!
 //! Invariant: the number of places never exceeds the limit they were granted under.
@@ -84,6 +84,7 @@ pub struct Places {
     all: Limit,
     brief: Limit,
     lasting: Limit,
+    tunnels: Limit,
 }
 
 impl Places {
@@ -91,6 +92,12 @@ impl Places {
     #[must_use]
     pub fn in_flight(&self) -> u32 {
         self.all.in_flight()
+    }
+
+    /// Number of open [`Tunnel`]s, which have no seat.
+    #[must_use]
+    pub fn tunnels(&self) -> u32 {
+        self.tunnels.in_flight()
     }
 
     /// Places of one kind.
@@ -135,7 +142,7 @@ impl Unseated {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// The part of `limit` that they leave for seats. `running` counts the exchanges with and without a seat.
+    /// The part of `limit` that they leave for seats. `running` counts all exchanges, including tunnels.
     #[inline]
     pub fn leave_of(&self, limit: u32, places: &Places, running: impl FnOnce() -> u64) -> u32 {
         if !self.may_exist() {
@@ -143,7 +150,7 @@ impl Unseated {
         }
         let count = u32::try_from(running())
             .unwrap_or(u32::MAX)
-            .saturating_sub(places.in_flight());
+            .saturating_sub(places.in_flight() + places.tunnels());
         if count == 0 {
             self.0.store(false, Ordering::Relaxed);
         }
@@ -245,6 +252,32 @@ impl<H: PlaceOwner> Drop for Seat<H> {
         if self.wakes {
             self.owner.freed();
         }
+    }
+}
+
+/// An upgraded connection that needs no seat. It is counted even without a limit, so that one which a reload adds does not take it
+/// for a running request.
+#[derive(Debug)]
+#[must_use = "dropping it stops counting the tunnel"]
+pub struct Tunnel<H: PlaceOwner>(H);
+
+impl<H: PlaceOwner> Tunnel<H> {
+    /// Counts a tunnel until it is dropped.
+    pub fn open(owner: H) -> Self {
+        let is_counted = owner.places().tunnels.try_acquire(u32::MAX);
+        debug_assert!(
+            is_counted,
+            "there are fewer tunnels than file descriptors or streams"
+        );
+        Self(owner)
+    }
+}
+
+impl<H: PlaceOwner> Drop for Tunnel<H> {
+    fn drop(&mut self) {
+        self.0.places().tunnels.release();
+        // A request may be waiting for the connection.
+        self.0.freed();
     }
 }
 

@@ -305,6 +305,8 @@ pub struct RetryState<'p> {
     backs_off_first: bool,
     /// The request tests a circuit breaker, so no endpoint gets it twice.
     is_probe: bool,
+    /// The request is sent during an outage of its route.
+    is_in_outage: bool,
     /// The request only reads, so that an attempt which was given up may still be executed at any later time.
     is_safe: bool,
     /// Pauses in which the request has waited for an endpoint to return.
@@ -339,6 +341,7 @@ impl<'p> RetryState<'p> {
             is_first: true,
             backs_off_first: false,
             is_probe: false,
+            is_in_outage: false,
             is_safe: false,
             pauses: 0,
             reached: None,
@@ -384,6 +387,12 @@ impl<'p> RetryState<'p> {
     /// open while one works.
     pub const fn set_probe(&mut self) {
         self.is_probe = true;
+    }
+
+    /// Marks the request as sent while all requests of its route fail. By default, an endpoint that responds with an error is
+    /// then not asked again, because repeating slow errors can fill the workers that other routes need. Another may have recovered.
+    pub const fn set_in_outage(&mut self) {
+        self.is_in_outage = true;
     }
 
     /// True if the request would be sent elsewhere after its attempt was given up, as far as its settings say.
@@ -635,6 +644,10 @@ impl<'p> RetryState<'p> {
         if end.exposure < Exposure::Maybe {
             return self.allow_unseen(policy, end, pay);
         }
+        let is_response = matches!(end.trigger, RetryTrigger::Status | RetryTrigger::Grpc);
+        if self.is_in_outage && is_response && !end.has_other && self.retries_suspects() {
+            return Err(None);
+        }
         if self.is_probe && !end.has_other {
             return Err(Some(RetryVeto::NoOtherEndpoint));
         }
@@ -657,7 +670,7 @@ impl<'p> RetryState<'p> {
         }
         self.retries += 1;
         self.failed_at = (!is_stale).then_some(end.endpoint);
-        let or_same = Some(end.endpoint).filter(|_| !goes_elsewhere && !self.is_probe);
+        let or_same = (!goes_elsewhere && !self.is_probe).then_some(end.endpoint);
         self.reached = or_same.and_then(|index| u32::try_from(index).ok());
         Ok((after, RetryTarget::Other { or_same }))
     }

@@ -20,18 +20,6 @@ pub struct SelfMeasurements {
     pub lag: Duration,
     /// Share of the time in which the kernel withheld the CPU, 0.0 to 1.0.
     pub throttled: f64,
-    /// State of the memory.
-    pub memory: MemoryState,
-}
-
-/// State of the memory.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum MemoryState {
-    /// Sufficient.
-    #[default]
-    Enough,
-    /// Short: the overload guard is at work.
-    Short,
 }
 
 impl Score {
@@ -89,11 +77,9 @@ impl Score {
 }
 
 impl SelfMeasurements {
-    /// Number of signs, of the three, that are beyond what a healthy process shows.
+    /// Number of signs, of the two, that are beyond what a healthy process shows.
     fn count(&self) -> u8 {
-        u8::from(self.lag > LAG)
-            + u8::from(self.throttled > THROTTLED)
-            + u8::from(self.memory == MemoryState::Short)
+        u8::from(self.lag > LAG) + u8::from(self.throttled > THROTTLED)
     }
 }
 
@@ -110,7 +96,6 @@ mod tests {
         let starved = SelfMeasurements {
             lag: Duration::from_millis(400),
             throttled: 0.95,
-            ..SelfMeasurements::default()
         };
         let mut score = Score::WELL;
         for _ in 0..2 {
@@ -125,6 +110,15 @@ mod tests {
             score = score.after(&SelfMeasurements::default());
         }
         assert_eq!(score, Score::WELL);
+    }
+
+    #[test]
+    fn each_sign_counts_by_itself_once_it_exceeds_what_a_healthy_process_shows() {
+        for (millis, throttled, score) in [(50, 0.1, 2), (51, 0.1, 4), (50, 0.11, 4), (51, 0.11, 5)] {
+            let lag = Duration::from_millis(millis);
+            let signs = SelfMeasurements { lag, throttled };
+            assert_eq!(Score::new(3).after(&signs), Score::new(score), "{signs:?}");
+        }
     }
 
     #[test]

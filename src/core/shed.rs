@@ -195,7 +195,7 @@ impl OverloadLevel {
 /// Measurements of the process.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct ProcessSample {
-    /// Share of the memory limit that is in use, 0.0 to 1.0; 0 without a limit.
+    /// Share of the [memory budget](crate::memory) that is in use, 0.0 to 1.0; 0 without a limit.
     pub memory: f64,
     /// Lag of the workers' event loops, 99th percentile.
     pub lag: Duration,
@@ -423,6 +423,8 @@ pub struct Overload {
     danger: AtomicU32,
     /// 1 while little memory is to spare.
     is_tight: AtomicU32,
+    /// 1 if a listener has failed to accept a connection since the last measurement.
+    accept_failed: AtomicU32,
     windows: WindowBudget,
 }
 
@@ -433,6 +435,7 @@ impl Overload {
         Self {
             danger: AtomicU32::new(0),
             is_tight: AtomicU32::new(0),
+            accept_failed: AtomicU32::new(0),
             windows: WindowBudget::new(),
         }
     }
@@ -464,6 +467,19 @@ impl Overload {
     pub fn has_spare_memory(&self) -> bool {
         // Ordering: Relaxed, as above.
         self.is_tight.load(Ordering::Relaxed) == 0
+    }
+
+    /// Records that the system has refused to accept a connection, usually for lack of descriptors.
+    pub fn record_accept_failure(&self) {
+        // Ordering: Relaxed, as above.
+        self.accept_failed.store(1, Ordering::Relaxed);
+    }
+
+    /// True if such a failure has been recorded since the last call.
+    #[must_use]
+    pub fn take_accept_failure(&self) -> bool {
+        // Ordering: Relaxed, as above.
+        self.accept_failed.swap(0, Ordering::Relaxed) != 0
     }
 
     /// Danger that was published last.
@@ -500,16 +516,21 @@ struct Threshold {
     descriptors: f64,
 }
 
+/// Used share of the memory budget from which optional work is given up.
+pub(crate) const MEMORY_ELEVATED: f64 = 0.80;
+/// Used share of the memory budget from which requests are refused.
+pub(crate) const MEMORY_HIGH: f64 = 0.90;
+
 const THRESHOLDS: [Threshold; 3] = [
     Threshold {
         level: OverloadLevel::Elevated,
-        memory: 0.80,
+        memory: MEMORY_ELEVATED,
         lag: Duration::from_millis(20),
         descriptors: 0.80,
     },
     Threshold {
         level: OverloadLevel::High,
-        memory: 0.90,
+        memory: MEMORY_HIGH,
         lag: Duration::from_millis(100),
         descriptors: 0.90,
     },

@@ -4,9 +4,9 @@
 //! again. The ramp multiplies the weight by a factor that grows with time. It is relative: when every endpoint of a
 //! cluster is in its ramp the factors cancel out, which is right, because the requests must go somewhere.
 //!
-//! Invariant: the factor never reaches zero, or a new endpoint could never prove itself under low traffic; and
-//! no endpoint gets more than [`MOST`] times its own share because of the ramps of others ([`floor`]): of three endpoints
-//! of which two have just come back, the third would otherwise get five sixths of everything.
+//! It is off unless configured, because the proxy cannot see that a process is cold, and the others have to carry its share meanwhile.
+//!
+//! Invariant: the factor never reaches zero, or a new endpoint could never prove itself under low traffic.
 
 use std::time::Duration;
 
@@ -31,22 +31,8 @@ impl SlowStart {
     }
 }
 
-/// Least factor of all endpoints in the ramp, where `ramping` of a `total` weight belongs to them: with less, one of the
-/// others would get more than [`MOST`] times its share.
-#[must_use]
-pub fn floor(total: f32, ramping: f32) -> f32 {
-    if ramping <= 0.0 {
-        return 0.0;
-    }
-    ((total / MOST - (total - ramping)) / ramping).clamp(0.0, 1.0)
-}
-
 /// Factor at the beginning of the ramp.
 pub(crate) const LEAST: f32 = 0.1;
-
-/// Largest multiple of its own share that an endpoint may get because of the ramps of others. A service that runs at
-/// 80 % of its capacity or its quota has no more to spare.
-pub(crate) const MOST: f32 = 1.25;
 
 #[cfg(test)]
 mod tests {
@@ -67,25 +53,6 @@ mod tests {
         assert_eq!(RAMP.factor(at(100), at(105)), 0.5);
         assert_eq!(RAMP.factor(at(100), at(110)), 1.0);
         assert_eq!(RAMP.factor(at(100), at(99)), 0.1);
-    }
-
-    #[test]
-    fn nobody_gets_more_than_a_quarter_above_its_share() {
-        assert!(
-            (floor(2.0, 1.0) - 0.6).abs() < 1e-6,
-            "the other of two gets five eighths"
-        );
-        assert_eq!(
-            (floor(10.0, 1.0), floor(3.0, 0.0)),
-            (0.0, 0.0),
-            "many carry one easily"
-        );
-        for ramping in 1..10 {
-            let (total, ramping) = (10.0, ramping as f32);
-            let others = total - ramping;
-            let share = 1.0 / (others + ramping * floor(total, ramping).max(LEAST));
-            assert!(share <= MOST / total + 1e-6, "{ramping} of {total}");
-        }
     }
 
     #[test]

@@ -235,7 +235,7 @@ fn add(word: &AtomicU64, period: u32) {
         _ => Some((u64::from(period) << 32) + 1),
     };
     // Ordering: Relaxed; a word carries all that belongs together.
-    _ = word.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
+    _ = word.try_update(Ordering::Relaxed, Ordering::Relaxed, next);
 }
 
 /// The count of a word if it belongs to one of the last `periods`, of which `period` is the present one.

@@ -28,10 +28,8 @@ pub enum Key {
     CheckTimeout,
     /// `heartbeat.timeout` or `acceptable_pause`: likewise.
     HeartbeatTimeout,
-    /// `limits.queue_timeout`: first come, first served, for all of that time.
+    /// `limits.queue_timeout`: a request waits for all of that time, even if it has a fallback.
     QueueTimeout,
-    /// `slow_start`: it begins at a tenth, however few endpoints carry the rest.
-    SlowStart,
     /// `panic`: a standby gets writes too.
     Panic,
     /// `failure_when.status`: only these count, also with `Retry-After`.

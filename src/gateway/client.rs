@@ -28,9 +28,12 @@ impl Connector {
         roots
             .add(CertificateDer::from_pem_slice(authority.as_bytes()).context(what)?)
             .context(what)?;
-        let config = rustls::ClientConfig::builder()
-            .with_root_certificates(roots)
-            .with_no_client_auth();
+        let config =
+            rustls::ClientConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+                .with_safe_default_protocol_versions()
+                .context("cannot set up TLS")?
+                .with_root_certificates(roots)
+                .with_no_client_auth();
         Ok(Self(Arc::new(config).into()))
     }
 

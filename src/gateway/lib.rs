@@ -58,7 +58,6 @@ enum Command {
 }
 
 /// Runs the command line.
-#[must_use]
 pub fn main() -> ExitCode {
     let ended = match Command::parse() {
         Command::Check(options) => serve(check::run(options)),

@@ -29,6 +29,8 @@ const MOST: u64 = 16 << 20;
 pub struct Epochs {
     path: PathBuf,
     known: Mutex<BTreeMap<Arc<str>, GroupRecord>>,
+    /// Held during a write, so that a stalled disk blocks no reader of `known`.
+    writing: Mutex<()>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -71,6 +73,7 @@ impl Epochs {
         Ok(Self {
             path,
             known: Mutex::new(known),
+            writing: Mutex::default(),
         })
     }
 
@@ -87,25 +90,19 @@ impl Epochs {
     /// # Errors
     /// The file cannot be written. The previous one still exists.
     pub(crate) fn keep(&self, cluster: &Arc<str>, present: impl FnOnce() -> Durable) -> io::Result<()> {
-        let mut known = self.known.lock();
+        let _writing = self.writing.lock();
+        let mut clusters = self.known.lock().clone();
         let next = GroupRecord::of(&present());
-        let before = known.insert(Arc::clone(cluster), next.clone());
-        if before.as_ref() == Some(&next) {
+        if clusters.insert(Arc::clone(cluster), next.clone()) == Some(next) {
             return Ok(());
         }
         let content = EpochsFile {
             version: VERSION,
-            clusters: known.clone(),
+            clusters,
         };
-        let kept = replace(&self.path, &serde_json::to_vec(&content)?);
-        if kept.is_err() {
-            // Otherwise the next attempt would find no difference, and write nothing.
-            match before {
-                Some(before) => known.insert(Arc::clone(cluster), before),
-                None => known.remove(cluster),
-            };
-        }
-        kept
+        replace(&self.path, &serde_json::to_vec(&content)?)?;
+        *self.known.lock() = content.clusters;
+        Ok(())
     }
 }
 

@@ -47,7 +47,7 @@ pub struct LeaderKeeper {
     pub awaited: Option<Awaited>,
     pub origins: Arc<Origins>,
     /// Members whose last response was not understood, with the reason.
-    pub puzzling: BTreeMap<u64, String>,
+    pub puzzling: BTreeMap<u64, SourceTrouble>,
     pub rng: Prng,
     pub cancel: CancellationToken,
 }
@@ -58,6 +58,8 @@ enum Done {
     Asked(u64, Moment, Result<MemberAnswer, CheckOutcome>),
     /// An epoch was to be stored.
     Kept(u64, std::io::Result<()>),
+    /// The time for storing an epoch is over.
+    Overdue(u64),
 }
 
 /// Time of the last request to each member; none while a response is pending.
@@ -168,11 +170,7 @@ impl LeaderKeeper {
 
     /// Leaves what is wrong with the sources where `status` finds it.
     fn show_troubles(&self, leadership: &Leadership, registries: &Registries, databases: Option<&Databases>) {
-        let puzzles = self.puzzling.iter().filter_map(|(id, why)| {
-            let (member, _) = leadership.group.place(*id)?;
-            Some(not_understood(&self.label(leadership, member), why))
-        });
-        let troubles = puzzles
+        let troubles = (self.puzzling.values().cloned())
             .chain(registries.trouble())
             .chain(databases.into_iter().flat_map(Databases::troubles));
         leadership.group.set_troubles(troubles.collect());
@@ -307,6 +305,18 @@ impl LeaderKeeper {
                 }
                 leadership.apply(GroupEvent::Persisted(number), now);
             }
+            Done::Overdue(number) => {
+                let waiting = leadership.group.with(GroupState::waiting);
+                if waiting.is_some_and(|waiting| waiting.why == Doubt::Unsaved) {
+                    let why = "the disk does not respond";
+                    tracing::error!(
+                        cluster = &*self.cluster,
+                        "the new leader gets writes although its epoch is not in `runtime.state_file` yet, because {why}"
+                    );
+                    self.event("", "epoch not kept", "state_file", why.to_owned());
+                }
+                leadership.apply(GroupEvent::Persisted(number), now);
+            }
         }
     }
 
@@ -356,7 +366,8 @@ impl LeaderKeeper {
                         LeaderProbe::Answered
                     }
                     Err(why) => {
-                        self.record_puzzle(leadership, id, member, why.to_string());
+                        let explain = if is_failing { failing } else { not_understood };
+                        self.record_puzzle(leadership, id, member, why.to_string(), explain);
                         LeaderProbe::Unreadable
                     }
                 }
@@ -370,7 +381,7 @@ impl LeaderKeeper {
                     }
                 }
                 if let Some(why) = puzzle(question, &failure) {
-                    self.record_puzzle(leadership, id, member, why);
+                    self.record_puzzle(leadership, id, member, why, not_understood);
                 }
                 result_of(&failure)
             }
@@ -378,9 +389,17 @@ impl LeaderKeeper {
         self.count(leadership, member, result, now);
     }
 
-    fn record_puzzle(&mut self, leadership: &Leadership, id: u64, member: Member, why: String) {
-        if self.puzzling.insert(id, why.clone()).is_none() {
-            self.event("", &self.label(leadership, member), "not_understood", why);
+    fn record_puzzle(
+        &mut self,
+        leadership: &Leadership,
+        id: u64,
+        member: Member,
+        why: String,
+        explain: fn(&str, &str) -> SourceTrouble,
+    ) {
+        let label = self.label(leadership, member);
+        if self.puzzling.insert(id, explain(&label, &why)).is_none() {
+            self.event("", &label, "not_understood", why);
         }
     }
 
@@ -412,7 +431,13 @@ impl LeaderKeeper {
         let now = self.control_cx.now();
         match effect {
             Effect::Persist(number, _) => match &self.epochs {
-                Some(_) => self.keep(Duration::ZERO, number, leadership, work),
+                Some(_) => {
+                    self.keep(Duration::ZERO, number, leadership, work);
+                    work.spawn(async move {
+                        tokio::time::sleep(LONGEST_SAVE).await;
+                        Done::Overdue(number)
+                    });
+                }
                 None => leadership.apply(GroupEvent::Persisted(number), now),
             },
             Effect::Probe(member) => {
@@ -576,6 +601,12 @@ pub(crate) fn not_understood(member: &str, why: &str) -> SourceTrouble {
     SourceTrouble::new(member, &format!("does not report its role: {why}"), remedy)
 }
 
+fn failing(member: &str, why: &str) -> SourceTrouble {
+    let remedy = "This member responds with an error, so look at its log. It may still be starting or, like a sealed Vault, be \
+        waiting for an operator.";
+    SourceTrouble::new(member, &format!("does not report its role: {why}"), remedy)
+}
+
 fn targets(cluster: &Cluster) -> Vec<(u64, CheckTarget, DrillSwitch)> {
     let each = cluster.endpoints.iter();
     let target = each.map(|endpoint| {
@@ -688,5 +719,7 @@ const LEAST_PAUSE: Duration = Duration::from_millis(1);
 const MOST_PAUSE: Duration = Duration::from_secs(60);
 /// Longest time for which readiness waits for silent sources. Equal to the default time for which writes wait for a leader.
 const LONGEST_START: Duration = Duration::from_secs(10);
+/// Longest time for which a stalled disk delays a leader.
+pub(crate) const LONGEST_SAVE: Duration = Duration::from_secs(1);
 /// Time after which a failed write to the disk is repeated.
 const LATER: Duration = Duration::from_secs(5);

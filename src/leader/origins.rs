@@ -12,6 +12,7 @@ use bellwether_core::Moment;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
+use crate::keeper::LONGEST_SAVE;
 use bellwether_cluster::Cluster;
 use bellwether_cluster::group::database::DATABASE_LABEL;
 use bellwether_cluster::group::registry::RegistryPlace;
@@ -114,10 +115,11 @@ impl Origins {
         }
     }
 
-    /// Writes what has changed. A failure is only logged, because a full disk must not stop elections.
+    /// Writes what has changed. A failure is only logged, because a full or stalled disk must not stop elections.
     pub async fn save(self: Arc<Self>) {
         let Some(path) = self.path.clone() else { return };
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || self.write(&path)).await {
+        let writing = tokio::task::spawn_blocking(move || self.write(&path));
+        if let Ok(Ok(Err(error))) = tokio::time::timeout(LONGEST_SAVE, writing).await {
             tracing::error!(%error, "the `.origins` of `runtime.state_file` cannot be written: a restart may not notice another registry or cluster");
         }
     }

@@ -62,11 +62,10 @@ pub fn fails_precondition(request: &Headers, response: &impl AnyHeaders) -> bool
         .is_some_and(|known| date::in_header(response, header::LAST_MODIFIED) > Some(known))
 }
 
-/// Removes all that [`select`] evaluates, so that the service sends a response which can be stored.
+/// Removes the conditions that [`select`] evaluates, so that the service sends a response which can be stored.
 pub fn remove_conditions(request: &mut Headers) {
-    for name in ["if-none-match", "if-modified-since", "if-range", "range"] {
-        request.remove(name);
-    }
+    request.remove(header::IF_NONE_MATCH);
+    request.remove(header::IF_MODIFIED_SINCE);
 }
 
 /// The entity tags in all lines of a header. Unlike the elements of other lists, they may contain commas.

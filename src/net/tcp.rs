@@ -530,7 +530,7 @@ fn listening_inodes(table: &str, wanted: &SocketAddr) -> Vec<u64> {
 /// Parses an address from `/proc/net/tcp`: 32-bit words in the machine's byte order, in hexadecimal.
 pub(crate) fn proc_ip(text: &str) -> Option<IpAddr> {
     let mut bytes = [0; 16];
-    for (word, chunk) in bytes.chunks_exact_mut(4).zip(0..text.len() / 8) {
+    for (word, chunk) in bytes.as_chunks_mut::<4>().0.iter_mut().zip(0..text.len() / 8) {
         let digits = text.get(chunk * 8..chunk * 8 + 8)?;
         word.copy_from_slice(&u32::from_str_radix(digits, 16).ok()?.to_ne_bytes());
     }

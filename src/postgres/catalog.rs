@@ -8,8 +8,9 @@ use std::hash::{BuildHasherDefault, Hasher};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::effects::{
-    CALLS, DEFINES, DERIVED, DIFFERS, Effects, FOLDS, HIDDEN, HIDES, MISTYPED, READS_ANY, READS_SETTINGS,
-    SERIAL, SETS, SETS_ANY, SETS_LOCALLY, TIMED, TYPED, UNKNOWN, UNREADABLE, VOLATILE,
+    CACHES, CALLS, DEFINES, DERIVED, DIFFERS, Effects, FOLDS, HIDDEN, HIDES, MISTYPED, READS_ANY,
+    READS_SETTINGS, RECALLS_INSIDE, SERIAL, SETS, SETS_ANY, SETS_LOCALLY, TIMED, TYPED, UNKNOWN, UNREADABLE,
+    VOLATILE,
 };
 use crate::sql::{self, Name, Traits};
 
@@ -53,6 +54,10 @@ pub struct Catalog {
     pub(crate) defaults: BTreeSet<Name>,
     /// Settings that definitions reset.
     pub(crate) resets: Vec<Name>,
+    /// [`CACHES`] if any sequence has a cache.
+    pub(crate) caches: Effects,
+    /// In that case, the column and the sequence of each table that has exactly one, unless its name is ambiguous.
+    pub(crate) serials: HashMap<Name, (Name, Name)>,
     logins: u64,
     has_login_defaults: bool,
     /// Hash of the functions that may leave something which no reset removes.
@@ -92,7 +97,7 @@ impl Catalog {
             .collect();
         let (mut users, mut due) = (HashMap::<Name, Vec<usize>>::new(), BTreeSet::new());
         for (index, row @ [kind, name, nature, code]) in rows.iter().enumerate() {
-            if *nature == "extension" && !pins(code) {
+            if *nature == "extension" && *kind != "sequence" && !pins(code) {
                 continue;
             }
             let hash = (row.iter()).fold(0, |hash, column| xxh3_64_with_seed(column.as_bytes(), hash));
@@ -106,6 +111,12 @@ impl Catalog {
                 ),
                 "logins" => (catalog.logins, catalog.has_login_defaults) = (hash, !name.is_empty()),
                 "fixed" | "version" => {}
+                "caches" => catalog.caches = CACHES,
+                "cached" => _ = catalog.mark("written", name, CACHES, 0),
+                "sequence" => {
+                    let [table, column, sequence] = [name, nature, code].map(|text| text.as_bytes().into());
+                    catalog.serials.insert(table, (column, sequence));
+                }
                 _ if *nature == "extension" => {
                     catalog.has_pinning_extension = true;
                     catalog.mark(kind, name, HIDDEN, 0);
@@ -179,23 +190,14 @@ impl Catalog {
             .any(|marks| (marks.called | marks.anywhere) & SETS != 0)
     }
 
-    /// Changes when a login would get other defaults from its role or database.
-    pub(crate) const fn logins(&self) -> u64 {
-        self.logins
-    }
-
     /// True if the database has an extension that may keep data for a session, which no reset removes.
     pub(crate) const fn keeps_session_data(&self) -> bool {
         self.has_pinning_extension
     }
 
-    /// Effects of code whose text the proxy does not see. The server can be asked for them, unless it has called such an extension.
+    /// Effects of code whose text the proxy does not see.
     pub(crate) const fn unreadable(&self) -> Effects {
-        if self.keeps_session_data() {
-            HIDDEN
-        } else {
-            UNREADABLE
-        }
+        UNREADABLE | self.caches
     }
 
     /// Effects of a definition, and those of a write to it.
@@ -203,6 +205,9 @@ impl Catalog {
         let traits = Traits::of_code(code, self);
         // The next load sees what a function has defined. Its calls must not cause one each.
         let mut effects = traits.effects & !(DEFINES | UNKNOWN);
+        if traits.names_sequence() {
+            effects |= RECALLS_INSIDE;
+        }
         if traits.has(SETS | SETS_LOCALLY) {
             effects |= DIFFERS;
         }

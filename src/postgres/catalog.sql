@@ -37,6 +37,16 @@ with temporary as (
 ), types as (
     select oid, typname, typnamespace, typrelid from pg_type
     where oid >= 16384 and typcategory <> 'A' and typnamespace not in (select oid from temporary)
+), cached (oid) as (
+    select seqrelid from pg_sequence where seqcache > 1 and seqrelid in (select oid from relations)
+), serials (relation, attnum, sequence) as (
+    select adrelid, adnum::int, refobjid
+    from pg_attrdef a join pg_depend on (classid, objid) = ('pg_attrdef'::regclass, a.oid) join pg_sequence on seqrelid = refobjid
+    where exists (select from cached)
+    union all select refobjid, refobjsubid, objid from pg_depend join pg_sequence on seqrelid = objid
+    where classid = 'pg_class'::regclass and deptype = 'i' and exists (select from cached)
+), single (relname) as (
+    select relname from relations group by 1 having count(*) = 1
 ), repeated (typname) as (
     select typname from types group by 1 having count(*) > 1
 ), declared (proname, typname) as (
@@ -90,6 +100,12 @@ union all select distinct 'written', relname::text, 'serial', '' from relations 
     select adrelid from pg_attrdef where adbin::text like '%:funcid 1574 %'
     union all select refobjid from pg_depend join relations s on s.oid = objid and s.relkind = 'S'
     where classid = 'pg_class'::regclass and refclassid = 'pg_class'::regclass)
+union all select distinct 'caches', '', '', '' from cached
+union all select distinct 'cached', relname::text, '', '' from serials join relations r on r.oid = relation where sequence in (select oid from cached)
+union all select 'sequence', r.relname::text, min(attname::text), min(s.relname::text)
+from serials join relations r on r.oid = relation join relations s on s.oid = sequence
+    join pg_attribute a on (attrelid, a.attnum) = (relation, serials.attnum)
+where r.relname in (select relname from single) and s.relname in (select relname from single) group by 2 having count(*) = 1
 union all select 'word', relname::text, 'differs', '' from relations where relkind in ('S', 'f') or relpersistence = 'u'
 -- A tree names all that is called, casts included. The name of a setting is a list of bytes, of which the first four are its length.
 union all select distinct kind, name::text, nature, concat_ws(' ',

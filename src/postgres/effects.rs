@@ -32,8 +32,8 @@ pub(crate) const fn released(effects: Effects) -> Effects {
 pub(crate) const HIDES: Effects = 1 << 14;
 /// May add to the catalog.
 pub(crate) const DEFINES: Effects = 1 << 15;
-/// May turn `synchronous_commit` off.
-pub(crate) const UNSYNCS: Effects = 1 << 16;
+/// May give `random()` a seed.
+pub(crate) const SEEDS: Effects = 1 << 16;
 /// Uses the time of its transaction.
 pub(crate) const TIMED: Effects = 1 << 17;
 /// Chooses how its transaction is isolated.
@@ -85,14 +85,21 @@ pub(crate) const REPATHS: Effects = 1 << 41;
 pub(crate) const SIGNALS: Effects = 1 << 42;
 /// Is [`TYPED`], and those types are known to differ.
 pub(crate) const MISTYPED: Effects = 1 << 43;
+/// The sequence from which it [draws](DRAWS) may have a `CACHE`, whose values a discard would waste.
+pub(crate) const CACHES: Effects = 1 << 44;
+/// Calls `currval` in code that its text does not show.
+pub(crate) const RECALLS_INSIDE: Effects = 1 << 45;
+/// May be a command that the server runs only outside a transaction block, such as `VACUUM`.
+pub(crate) const UTILITY: Effects = 1 << 46;
+pub(crate) const FETCHES: Effects = 1 << 47;
 
 /// With both of these bits, a statement changes `currval` and `lastval`.
 pub(crate) const DRAWS: Effects = INSERTS | SERIAL;
 /// May do anything that an inspection can find.
-pub(crate) const UNREADABLE: Effects = PARTS | UNSYNCS | WRITES | DRAWS;
+pub(crate) const UNREADABLE: Effects = PARTS | SEEDS | WRITES | DRAWS;
 /// May do anything to its session.
 pub(crate) const HIDDEN: Effects = UNREADABLE | HIDES;
-pub(crate) const CHANGES_SESSION: Effects = PARTS | releases(PARTS) | HIDES | SETS_LOCALLY;
+pub(crate) const CHANGES_SESSION: Effects = PARTS | releases(PARTS) | HIDES | SETS_LOCALLY | SEEDS;
 /// Needs the primary, whatever its comment says.
 pub(crate) const NEVER_ON_REPLICA: Effects = CHANGES_SESSION | WRITES | RECALLS | WANTS_PRIMARY;
 pub(crate) const NEEDS_PRIMARY: Effects = NEVER_ON_REPLICA | DIFFERS | VOLATILE;

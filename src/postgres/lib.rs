@@ -17,8 +17,8 @@ pub use pool::Affinity;
 pub use pool::{Grant, Pool, Wish};
 pub use report::Report;
 pub use session::{
-    Backend, Bond, Conditions, Demand, Greeting, Hindrance, Loss, News, Offer, Peer, Recall, Role, Session,
-    Step,
+    Backend, Bond, Conditions, Demand, Greeting, Hindrance, LoginValues, Loss, News, Offer, Peer, Role,
+    Session, Step,
 };
 pub use sql::Signal;
 pub use sql::{Obstacle, Verdict, judge};

@@ -40,6 +40,11 @@ impl Report {
         "the primary has not told the proxy the settings of this transaction",
         "The statement has not been executed. Repeat the transaction; the server's log has the cause.",
     );
+    pub(crate) const NOT_PINNED: Self = Self::fixed(
+        "53300",
+        "too many sessions keep a server connection for themselves",
+        "The statement has not been executed, because it would take one of the last connections of the proxy's pool. `bellwether status` says what pins the others.",
+    );
     pub(crate) const NOT_RESET: Self = Self::fixed(
         "0A000",
         "the proxy cannot return a setting to its value from the connection options in the middle of this statement",

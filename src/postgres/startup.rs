@@ -174,15 +174,6 @@ impl Startup {
         String::from_utf8_lossy(self.name(b"application_name")).into_owned()
     }
 
-    /// True if it may set `synchronous_commit`, by itself or among its options.
-    #[must_use]
-    pub fn names_commit_mode(&self) -> bool {
-        let is_named = |part: &[u8]| {
-            part[..11].eq_ignore_ascii_case(b"synchronous") && part[12..].eq_ignore_ascii_case(b"commit")
-        };
-        self.0.windows("synchronous_commit".len()).any(is_named)
-    }
-
     /// True for a connection that streams WAL or a backup.
     #[must_use]
     pub fn is_replication(&self) -> bool {

@@ -7,9 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_consistency::group::Operation;
+use bellwether_core::bulkhead::Target;
 use bellwether_core::limit::RequestClass;
 use bellwether_core::overload::Source;
 use bellwether_core::queue::fair::Flow;
+use bellwether_core::queue::order::Fate;
 use bellwether_core::queue::wait_until;
 use bellwether_core::shed::{OverloadLevel, Priority};
 use bellwether_core::written::Key;
@@ -17,7 +19,9 @@ use bellwether_core::{Deadline, Mode, Moment, Reason};
 
 use crate::worker::Worker;
 use bellwether_cluster::group::placement::Placement;
-use bellwether_cluster::{Ask, Cluster, ClusterSeat, NoPick, Picked, QueueOptions, QueueRejection, Tried};
+use bellwether_cluster::{
+    Ask, Cluster, ClusterSeat, NoPick, Picked, QueueOptions, QueueRejection, Tried, Turn,
+};
 use bellwether_telemetry::{ShedReason, ShedScope};
 
 /// A place under the limit of the cluster, if it has one, and the first endpoint; or why there is no endpoint.
@@ -25,9 +29,6 @@ pub(crate) type Entry = Result<(Option<ClusterSeat>, Picked), NoPick>;
 
 /// Interval at which a waiter looks for new endpoints.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
-
-/// Longest time for which a slow operation may wait by default.
-const LONGEST_DEFAULT_WAIT: Duration = Duration::from_secs(15);
 
 /// Checks that the process can afford more work of this priority.
 #[inline]
@@ -74,7 +75,7 @@ pub(crate) struct Admission<'a> {
     /// Endpoint to which the client is bound, and which it gets unless that is out.
     pub(crate) named: Option<usize>,
     /// The operation and the caller of an HTTP request, if a limit is near.
-    pub(crate) source: Option<Source>,
+    pub(crate) source: Option<(Source, Target<'a>)>,
 }
 
 impl Admission<'_> {
@@ -89,25 +90,38 @@ impl Admission<'_> {
             cluster.metrics.would_reject(self.worker.id);
         }
         // Those that wait are not overtaken.
-        (cluster.state.gate().waiting() == 0 && !self.is_held_back()).then(|| self.try_places())?
+        match (cluster.state.gate().waiting() == 0).then(|| self.turn())? {
+            Turn::Entered(entry) => Some(entry),
+            Turn::Full | Turn::HeldBack => None,
+        }
     }
 
-    /// True if the operation may not have another slot, because other operations need them.
-    fn is_held_back(&self) -> bool {
-        let now = self.worker.tools.wheel.recent();
-        (self.source).is_some_and(|source| self.cluster.holds_back(source.page(), now))
+    /// Takes the places, unless other operations need them.
+    fn turn(&self) -> Turn<Entry> {
+        let (cluster, now) = (self.cluster, self.worker.tools.wheel.recent());
+        let target = self.source.map(|(_, target)| target);
+        let is_held_back = target.is_some_and(|target| cluster.holds_back(target, now));
+        if let Some((culprit, may_pass)) = target.and_then(|target| cluster.culprit(target, self.ask, now))
+            && (may_pass || !is_held_back)
+            && self.named != Some(culprit as usize)
+        {
+            let tried = (self.ask.tried.iter().copied().chain([culprit])).collect();
+            let ask = &Ask {
+                tried: &tried,
+                ..*self.ask
+            };
+            if let Ok(places) = (Admission { ask, ..*self }).take_places() {
+                return Turn::Entered(Ok(places));
+            }
+        }
+        match is_held_back {
+            true => Turn::HeldBack,
+            false => self.try_places().map_or(Turn::Full, Turn::Entered),
+        }
     }
 
     fn flow(&self) -> Flow {
-        self.source.map(Source::flow).unwrap_or_default()
-    }
-
-    /// The default time in the queue. The clients of a slow operation expect to wait, and its slots become free only rarely.
-    fn default_wait(&self) -> Duration {
-        let source = self.source.filter(|_| self.cluster.is_bounded());
-        let usual = source.and_then(|source| self.cluster.state.bulkhead().usual_time(source.page()));
-        let slow = usual.map_or(Duration::ZERO, |usual| LONGEST_DEFAULT_WAIT.min(2 * usual));
-        self.cluster.settings.queue_timeout.max(slow)
+        self.source.map(|(source, _)| source.flow()).unwrap_or_default()
     }
 
     /// True if the cluster has a queue, and the process can afford to use it.
@@ -116,7 +130,11 @@ impl Admission<'_> {
     }
 
     /// Waits in the queue of the cluster. If its endpoints change meanwhile, the entry is one of the cluster that is returned.
-    pub(crate) async fn wait(&self, deadline: Deadline) -> Result<(Entry, Option<Arc<Cluster>>), Reason> {
+    pub(crate) async fn wait(
+        &self,
+        deadline: Deadline,
+        has_fallback: bool,
+    ) -> Result<(Entry, Option<Arc<Cluster>>), Reason> {
         let Self {
             worker, cluster, ask, ..
         } = *self;
@@ -125,31 +143,45 @@ impl Admission<'_> {
         }
         let wheel = &worker.tools.wheel;
         let since = wheel.now();
-        let longest = cluster.settings.queue_timeout;
+        let longest = match has_fallback {
+            true => cluster.settings.short_wait(),
+            false => cluster.settings.queue_timeout,
+        };
         let until = match cluster.settings.written.has(Key::QueueTimeout) {
             true => since.plus(deadline.left(since).map_or(longest, |left| left.min(longest))),
-            false => wait_until(self.default_wait(), deadline, since),
+            false => wait_until(longest, deadline, since),
         };
         let options = QueueOptions {
             priority: ask.priority,
             until,
             capacity: cluster.settings.max_queue,
+            is_overloaded: false,
         };
         let _queued = Queued::new(cluster, worker, since);
         let gate = cluster.state.gate();
-        let waiting = gate.wait(self.flow(), options, wheel, || match self.later() {
-            _ if self.is_held_back() => {
-                gate.shares().hold_back(self.flow());
-                None
+        let mut unserved = Unserved {
+            admission: self,
+            since: Some(since),
+        };
+        let waiting = gate.wait(self.flow(), options, wheel, || {
+            let later = self.later();
+            match later
+                .as_ref()
+                .map_or_else(|| self.turn(), |later| self.turn_in(later))
+            {
+                Turn::Entered(entry) => Turn::Entered((entry, later)),
+                Turn::Full => Turn::Full,
+                Turn::HeldBack => Turn::HeldBack,
             }
-            Some(later) => Some((self.try_places_in(&later)?, Some(later))),
-            None => Some((self.try_places()?, None)),
         });
         let waited = tokio::select! {
             biased;
             waited = waiting => waited,
             never = self.announce_new_endpoints() => match never {},
         };
+        if !matches!(waited, Err(QueueRejection::Late)) {
+            unserved.since = None;
+        }
         waited.map_err(|rejection| match rejection {
             QueueRejection::Full => self.refuse(ShedReason::QueueFull),
             QueueRejection::Late => self.refuse(ShedReason::QueueTimeout),
@@ -180,7 +212,7 @@ impl Admission<'_> {
         }
     }
 
-    fn try_places_in(&self, later: &Cluster) -> Option<Entry> {
+    fn turn_in(&self, later: &Cluster) -> Turn<Entry> {
         let named = self.named.map(|index| self.cluster.endpoints[index].state.id);
         let admission = Admission {
             cluster: later,
@@ -197,7 +229,7 @@ impl Admission<'_> {
             }),
             ..*self
         };
-        admission.try_places()
+        admission.turn()
     }
 
     fn try_places(&self) -> Option<Entry> {
@@ -216,7 +248,7 @@ impl Admission<'_> {
         } = *self;
         let now = worker.tools.wheel.recent();
         named
-            .and_then(|index| cluster.enter_at(index, ask, now))
+            .and_then(|index| cluster.enter_at(index, operation, ask, now))
             .unwrap_or_else(|| cluster.enter(operation, ask, now, &mut worker.rng.borrow_mut()))
     }
 
@@ -233,6 +265,25 @@ impl Admission<'_> {
             Some(Mode::Observe) | None => reason,
         };
         shed(self.worker, ShedScope::Cluster, self.ask.priority, reason)
+    }
+}
+
+/// Tells the queue of a waiter whose time has run out, or whose client has disconnected.
+struct Unserved<'a> {
+    admission: &'a Admission<'a>,
+    /// Start of the wait; none if it has ended in another way.
+    since: Option<Moment>,
+}
+
+impl Drop for Unserved<'_> {
+    fn drop(&mut self) {
+        let Admission {
+            worker, cluster, ask, ..
+        } = self.admission;
+        if let Some(since) = self.since {
+            let now = worker.tools.wheel.now();
+            cluster.state.gate().record(ask.priority, Fate::Lost, since, now);
+        }
     }
 }
 

@@ -76,6 +76,10 @@ impl VoterFile {
     }
 
     /// Runs statements in one transaction, on a thread that may block.
+    #[expect(
+        clippy::result_large_err,
+        reason = "the storage traits of openraft require this error"
+    )]
     pub(crate) async fn transact<T: Send + 'static>(
         &self,
         work: impl FnOnce(&Connection) -> Result<T, VoterFileError> + Send + 'static,
@@ -101,12 +105,20 @@ impl VoterFile {
     }
 
     /// Marks the file for good as an older copy of itself.
+    #[expect(
+        clippy::result_large_err,
+        reason = "the storage traits of openraft require this error"
+    )]
     pub(crate) async fn mark_reverted(&self) -> Result<(), StorageError<u64>> {
         self.transact(|file| put(file, "reverted", &true)).await?;
         self.check_current().await
     }
 
     /// Fails if the file has been found to be an older copy.
+    #[expect(
+        clippy::result_large_err,
+        reason = "the storage traits of openraft require this error"
+    )]
     pub(crate) async fn check_current(&self) -> Result<(), StorageError<u64>> {
         self.transact(|file| match get::<bool>(file, "reverted")? {
             Some(_) => Err(VoterFileError::Unusable(format!(

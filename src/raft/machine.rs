@@ -31,6 +31,10 @@ struct AppliedState {
 
 impl LeaseMachine {
     /// Starts from the last snapshot in the file.
+    #[expect(
+        clippy::result_large_err,
+        reason = "the storage traits of openraft require this error"
+    )]
     pub(crate) async fn restore(file: VoterFile) -> Result<Self, StorageError<u64>> {
         let state = file.transact(|file| get(file, SNAPSHOT)).await?;
         Ok(Self {

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 
 use crate::compile::CompileContext;
+use crate::compile::cluster::hash_keys;
 use crate::shares::Share;
 use crate::{Action, Route, Snapshot, Target};
-use bellwether_cache::{Settings, StaleIfError, Store};
+use bellwether_cache::{Settings, StaleIfError, Store, is_harmless};
 use bellwether_cluster::Cluster;
 use bellwether_config::policy::Policy;
 use bellwether_config::route as written;
@@ -16,7 +17,8 @@ use bellwether_config::units::WordOr;
 use bellwether_message::edits::HeaderEdits;
 use bellwether_message::request_field::RequestField;
 use bellwether_message::template::TemplateField;
-use bellwether_telemetry::CacheUsage;
+use bellwether_route::HashKey;
+use bellwether_telemetry::{CacheUsage, NotStored};
 
 /// The compiled `cache` of a route.
 #[derive(Debug, PartialEq, Eq)]
@@ -28,6 +30,10 @@ pub struct CacheRules {
     pub has_templates: bool,
     /// True if templates tell the service about the client's certificate.
     pub passes_certificate: bool,
+    pub ignored: Box<[HashKey]>,
+    pub keyed: Box<[HashKey]>,
+    /// The headers by which the route is matched, or chooses a cluster.
+    pub selecting: Box<[HashKey]>,
 }
 
 /// The cache as one route knows it. This outlives a reload.
@@ -38,28 +44,46 @@ pub struct RouteCache {
     pub store: Arc<Store>,
     has_stored: AtomicBool,
     refusals: AtomicU32,
+    /// By how many the requests that a header has kept from the cache outnumber those that have used it.
+    excluded: AtomicU32,
 }
 
 impl RouteCache {
     /// A few refusals are normal, since a site's first visitor often gets a cookie.
     const TELLING_REFUSALS: u32 = 5;
+    /// So is a user who is logged in, and loads a few pages in a row.
+    const TELLING_EXCLUSIONS: u32 = 20;
 
     pub(crate) const fn new(store: Arc<Store>) -> Self {
         Self {
             store,
             has_stored: AtomicBool::new(false),
             refusals: AtomicU32::new(0),
+            excluded: AtomicU32::new(0),
         }
     }
 
     pub fn note_stored(&self) {
         self.has_stored.store(true, Ordering::Relaxed);
+        self.note_used();
     }
 
-    /// Counts a response that was not stored. True if there have been several, and the route has never stored one.
-    pub fn note_refusal(&self) -> bool {
-        !self.has_stored.load(Ordering::Relaxed)
-            && self.refusals.fetch_add(1, Ordering::Relaxed) >= Self::TELLING_REFUSALS - 1
+    #[inline]
+    pub fn note_used(&self) {
+        _ = (self.excluded).try_update(Ordering::Relaxed, Ordering::Relaxed, |count| count.checked_sub(1));
+    }
+
+    /// Counts a response that was not stored. True if the route has never stored one, or if most requests have credentials.
+    pub fn note_refusal(&self, reason: NotStored) -> bool {
+        let more = |count: u32| Some((count + 1).min(2 * Self::TELLING_EXCLUSIONS));
+        let is_mostly_excluded = reason == NotStored::Credentials
+            && (self
+                .excluded
+                .try_update(Ordering::Relaxed, Ordering::Relaxed, more))
+            .is_ok_and(|count| count >= Self::TELLING_EXCLUSIONS);
+        is_mostly_excluded
+            || (!self.has_stored.load(Ordering::Relaxed)
+                && self.refusals.fetch_add(1, Ordering::Relaxed) >= Self::TELLING_REFUSALS - 1)
     }
 }
 
@@ -154,6 +178,38 @@ pub(crate) fn rules(
         edits.iter().any(|edits| edits.uses(field))
             || host.is_some_and(|host| host.contains(&format!("{{{}}}", field.name())))
     };
+    for part in cache.ignore.iter().flat_map(|parts| parts.iter()) {
+        let label = match &part.value {
+            HashKey::Cookie(name) if name.strip_suffix('*').unwrap_or(name).contains('*') => {
+                "a `*` can only be at the end of a cookie's name"
+            }
+            HashKey::Header(_) | HashKey::Cookie(_) => continue,
+            _ => "only `header:NAME` and `cookie:NAME` can be ignored",
+        };
+        cx.error(
+            "E0311",
+            format!("the cache cannot ignore `{}`", part.value),
+            part.span,
+            label,
+        );
+    }
+    for part in cache.key.iter().flat_map(|parts| parts.iter()) {
+        if part.value.to_string().contains('*') {
+            let label = "name each header or cookie; only `ignore` takes a `*`";
+            cx.error(
+                "E0311",
+                format!("`{}` cannot be a part of the key", part.value),
+                part.span,
+                label,
+            );
+        }
+    }
+    let (ignored, keyed) = (hash_keys(cache.ignore.as_ref()), hash_keys(cache.key.as_ref()));
+    let matched = written.matches.headers.iter().flat_map(|headers| headers.iter());
+    let matched = matched.filter_map(|(name, _)| name.parse().ok().map(HashKey::Header));
+    // The route and the chosen cluster are in the key anyway, which is enough for values that say nothing about the client.
+    let selecting = (matched.chain(hash_keys(written.split_key.as_ref())))
+        .filter(|part| matches!(part, HashKey::Header(name) if !is_harmless(name.as_ref())));
     Some(CacheRules {
         settings: Settings {
             ttl: cache.ttl.value,
@@ -166,7 +222,10 @@ pub(crate) fn rules(
             max_response_size: cache.max_response_size.0,
             max_size: cx.document.effective.runtime.cache.max_size.0,
         },
-        version: version(route, written, policy, cx),
+        version: version(route, written, policy, (&ignored, &keyed), cx),
+        ignored: ignored.into(),
+        keyed: keyed.into(),
+        selecting: selecting.collect(),
         // The other fields are a part of every key anyway, or are not the client's data.
         has_templates: !fields.is_empty() || uses(TemplateField::ClientIp) || uses(TemplateField::TlsPeer),
         passes_certificate: uses(TemplateField::TlsPeer) || fields.iter().any(|field| names_client(field)),
@@ -198,8 +257,15 @@ const fn names_client(field: &RequestField) -> bool {
 }
 
 /// Hashes what the route sends, and where. The addresses of endpoints are left to `snapshot::cache::follow_reload`.
-fn version(route: &Route, written: &written::Route, policy: &Policy, cx: &CompileContext<'_>) -> u64 {
+fn version(
+    route: &Route,
+    written: &written::Route,
+    policy: &Policy,
+    key_rules: (&[HashKey], &[HashKey]),
+    cx: &CompileContext<'_>,
+) -> u64 {
     let mut hasher = DefaultHasher::new();
+    key_rules.hash(&mut hasher);
     policy.request_headers.hash(&mut hasher);
     // A rewrite replaces the prefix that has matched.
     if let Some(rewrite) = &written.rewrite {

@@ -137,7 +137,7 @@ impl Snapshot {
     }
 }
 
-/// Shortest time after which a probe without a response no longer blocks other probes.
+/// Time after which a probe without a response no longer blocks other probes, unless their number is explicit.
 const SILENCE: Duration = Duration::from_secs(1);
 /// The same time for probes to an endpoint, on a route without a timeout.
 const SILENCE_OF_ENDPOINT: Duration = Duration::from_secs(30);
@@ -235,7 +235,10 @@ pub(crate) fn of_route(
     };
     let guards = |subject: BreakerSubject<'_>, breakers: &BreakerPair, has_leader: bool| {
         let now = cx.registry.now();
-        let settings = cx.shared.breakers.share(settings(written));
+        let settings = cx.shared.breakers.share(breaker::BreakerSettings {
+            has_fallback: fallback.is_some_and(|fallback| matches!(fallback.to, FallbackTo::Cluster(_))),
+            ..settings(written)
+        });
         let active_breaker = |operation, breaker| {
             let (name, metrics) = subject.report(operation, cx.registry.recorder());
             ActiveBreaker {
@@ -336,7 +339,11 @@ fn settings(written: &written::CircuitBreaker) -> breaker::BreakerSettings {
         max_open: written.max_open_duration.value,
         probes: written.half_open_requests.value,
         max_in_flight: written.half_open_max_in_flight.value,
-        probe_timeout: written.open_duration.value.max(SILENCE),
+        probe_timeout: match written.half_open_max_in_flight.is_written() {
+            true => written.open_duration.value.max(SILENCE),
+            false => SILENCE,
+        },
         ramp: written.ramp.value,
+        has_fallback: false,
     }
 }

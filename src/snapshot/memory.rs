@@ -25,7 +25,7 @@ use bellwether_core::{Moment, ejection, idle, window};
 use serde::{Deserialize, Serialize};
 
 use super::registry::{KeptRecord, StateStore};
-use bellwether_cluster::group::record::GroupRecord as LeaderRecord;
+use bellwether_cluster::group::record::{GroupRecord as LeaderRecord, ServerRecord};
 use bellwether_cluster::{EndpointState, endpoint};
 use bellwether_net::SocketAddress;
 use bellwether_remote::discovery::{DiscoveredEndpoint, MAX_MEMBERS};
@@ -49,6 +49,12 @@ impl SavedState {
     #[must_use]
     pub fn has_copies(&self) -> bool {
         !self.copies.is_empty()
+    }
+
+    /// True if it has the standings of servers, which versions 1 and 2 of the format lack.
+    #[must_use]
+    pub fn has_standings(&self) -> bool {
+        self.clusters.values().any(|cluster| !cluster.servers.is_empty())
     }
 }
 
@@ -76,6 +82,9 @@ struct ClusterRecord {
     /// Leaders so far.
     #[serde(default)]
     leaders: Option<LeaderRecord>,
+    /// Standings of the servers, by address.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    servers: BTreeMap<Arc<str>, ServerRecord>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -163,6 +172,10 @@ impl StateStore {
                     .value
                     .known_group()
                     .map(|group| LeaderRecord::of(&group.durable())),
+                servers: (cluster.value.known_group().into_iter())
+                    .flat_map(|group| group.standings())
+                    .map(|(address, known)| (address, ServerRecord::of(known)))
+                    .collect(),
             };
             (Arc::clone(name), record)
         });
@@ -215,7 +228,11 @@ impl StateStore {
                 cluster.restore_budget(Budget::restored(&saved.0, then));
             }
             if let Some(durable) = of_cluster.leaders.as_ref().and_then(LeaderRecord::read) {
-                cluster.group(then).restore(durable, then);
+                let servers = of_cluster.servers.iter();
+                let standings = servers.map(|(address, record)| (Arc::clone(address), record.read()));
+                let group = cluster.group(then);
+                group.restore(durable, then);
+                group.restore_standings(standings.collect());
             }
             if let Some(members) = &of_cluster.members {
                 let members = members.iter().take(MAX_MEMBERS);

@@ -270,7 +270,7 @@ impl Listener {
                 return Err(index);
             }
             if taken.is_none() && conditions.is_other_spelling(view) {
-                passed = passed.or(Some(route).filter(|_| closes));
+                passed = passed.or(closes.then_some(route));
                 continue;
             }
             passed = None;

@@ -26,14 +26,17 @@ const TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Settings of the session. A proxy that is suspended within a batch must not keep its locks, and a commit must be durable.
 /// Prepared statements keep their plans, which must not depend on the table having been empty.
+/// PostgreSQL 10 has no setting `jit`.
 const SESSION: &str = "set idle_in_transaction_session_timeout = '3s'; set statement_timeout = '4s';
-    set default_transaction_isolation = 'read committed'; set enable_seqscan = off; set jit = off;
+    set default_transaction_isolation = 'read committed'; set enable_seqscan = off;
+    select set_config('jit', 'off', false) where current_setting('jit', true) = 'on';
     select set_config('synchronous_commit', 'on', false) where current_setting('synchronous_commit') = 'off'";
 
 /// Start of a database transaction behind a pooler, with the settings of [`SESSION`].
 const BEGIN_POOLED: &str = "begin isolation level read committed;
     set local idle_in_transaction_session_timeout = '3s'; set local statement_timeout = '4s';
-    set local enable_seqscan = off; set local jit = off;
+    set local enable_seqscan = off;
+    select set_config('jit', 'off', true) where current_setting('jit', true) = 'on';
     select set_config('synchronous_commit', 'on', true) where current_setting('synchronous_commit') = 'off'";
 
 /// Parameters in the URLs of managed services that are meant for other clients.

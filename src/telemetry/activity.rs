@@ -47,7 +47,7 @@ impl HandleActivity<'_> {
         // The update is declined for a handle that rests already.
         _ = self
             .quiet_rounds
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, older);
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, older);
     }
 
     /// True if the next use will be reported by [`Self::take_woken`].

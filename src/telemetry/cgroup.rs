@@ -14,6 +14,17 @@ pub struct Cgroup {
     cpu: Vec<(PathBuf, CgroupVersion)>,
 }
 
+/// Memory of a control group with all its processes, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct GroupMemory {
+    /// The limit.
+    pub limit: u64,
+    /// The part of the limit that is unused, or holds caches that the kernel drops when it needs room.
+    pub free: u64,
+    /// Shared memory and files in a tmpfs.
+    pub shared: u64,
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CgroupVersion {
     One,
@@ -68,40 +79,46 @@ impl Cgroup {
         found
     }
 
-    /// Used share of the tightest memory limit, without the caches that the kernel drops when it needs room. None without
-    /// a limit.
+    /// Memory of the group that has the least of it free, and so runs out first. None without a limit.
     ///
     /// Page cache is taken from the kernel's lists of file pages. The rows `file` and `cache` would include tmpfs and shared
     /// memory, which cannot be dropped.
-    pub fn memory(&self) -> Option<f32> {
-        let shares = self.memory.iter().filter_map(|(path, version)| {
-            let (limit, used, caches): (_, _, &[&str]) = match version {
+    pub fn memory(&self) -> Option<GroupMemory> {
+        let groups = self.memory.iter().filter_map(|(path, version)| {
+            let (limit, used, shared, caches): (_, _, _, &[&str]) = match version {
                 CgroupVersion::One => (
                     "memory.limit_in_bytes",
                     "memory.usage_in_bytes",
+                    "total_shmem",
                     &["total_inactive_file", "total_active_file"],
                 ),
                 CgroupVersion::Two => (
                     "memory.max",
                     "memory.current",
+                    "shmem",
                     &["inactive_file", "active_file", "slab_reclaimable"],
                 ),
             };
             let limit = number(&path.join(limit)).filter(|limit| (1..UNLIMITED).contains(limit))?;
             let used = number(&path.join(used))?;
-            let droppable = rows(&path.join("memory.stat"), caches).unwrap_or(0);
-            Some(used.saturating_sub(droppable) as f32 / limit as f32)
+            let stat = fs::read_to_string(path.join("memory.stat")).unwrap_or_default();
+            let droppable = rows(&stat, caches).unwrap_or(0);
+            Some(GroupMemory {
+                limit,
+                free: limit.saturating_sub(used.saturating_sub(droppable)),
+                shared: rows(&stat, &[shared]).unwrap_or(0),
+            })
         });
-        shares.max_by(f32::total_cmp)
+        groups.min_by_key(|group| group.free)
     }
 
     /// Total time for which the CPU was withheld, summed over all CPUs, in the group with the longest time.
     pub fn throttled(&self) -> Option<Duration> {
         let times = self.cpu.iter().filter_map(|(path, version)| {
-            let path = path.join("cpu.stat");
+            let stat = fs::read_to_string(path.join("cpu.stat")).ok()?;
             match version {
-                CgroupVersion::One => rows(&path, &["throttled_time"]).map(Duration::from_nanos),
-                CgroupVersion::Two => rows(&path, &["throttled_usec"]).map(Duration::from_micros),
+                CgroupVersion::One => rows(&stat, &["throttled_time"]).map(Duration::from_nanos),
+                CgroupVersion::Two => rows(&stat, &["throttled_usec"]).map(Duration::from_micros),
             }
         });
         times.max()
@@ -113,8 +130,7 @@ fn number(path: &Path) -> Option<u64> {
 }
 
 /// Sum of these rows of a table of names and numbers; none if it has none of them.
-fn rows(path: &Path, names: &[&str]) -> Option<u64> {
-    let table = fs::read_to_string(path).ok()?;
+fn rows(table: &str, names: &[&str]) -> Option<u64> {
     let rows = table.lines().filter_map(|line| line.split_once(' '));
     rows.filter(|(name, _)| names.contains(name))
         .filter_map(|(_, value)| value.trim().parse().ok())
@@ -150,8 +166,29 @@ mod tests {
         ];
         write(root.path(), &files);
         let cgroup = Cgroup::of("0::/a/b\n", root.path());
-        assert_eq!(cgroup.memory(), Some(0.5));
+        assert_eq!(cgroup.memory(), memory(1000, 500, 0));
         assert_eq!(cgroup.throttled(), Some(Duration::from_millis(2_500)));
+    }
+
+    #[expect(clippy::unnecessary_wraps, reason = "it is compared with an option")]
+    fn memory(limit: u64, free: u64, shared: u64) -> Option<GroupMemory> {
+        Some(GroupMemory { limit, free, shared })
+    }
+
+    #[test]
+    fn of_nested_groups_the_one_with_the_fewest_free_bytes_counts() {
+        // The outer group is the fuller one by share both times.
+        for (outer, expected) in [("9500", memory(100, 80, 0)), ("9990", memory(10_000, 10, 0))] {
+            let root = tempfile::tempdir().unwrap();
+            let files = [
+                ("a/b/memory.max", "100"),
+                ("a/b/memory.current", "20"),
+                ("a/memory.max", "10000"),
+                ("a/memory.current", outer),
+            ];
+            write(root.path(), &files);
+            assert_eq!(Cgroup::of("0::/a/b\n", root.path()).memory(), expected);
+        }
     }
 
     #[test]
@@ -167,7 +204,7 @@ mod tests {
         write(root.path(), &files);
         let own = "4:memory:/x\n3:cpu,cpuacct:/x\n1:name=systemd:/x\n";
         let cgroup = Cgroup::of(own, root.path());
-        assert_eq!(cgroup.memory(), Some(0.25));
+        assert_eq!(cgroup.memory(), memory(200, 150, 0));
         assert_eq!(cgroup.throttled(), Some(Duration::from_micros(7)));
     }
 
@@ -186,7 +223,11 @@ mod tests {
         ];
         write(root.path(), &files);
         for own in ["0::/\n", "4:memory:/\n"] {
-            assert_eq!(Cgroup::of(own, root.path()).memory(), Some(0.25), "{own}");
+            assert_eq!(
+                Cgroup::of(own, root.path()).memory(),
+                memory(1000, 750, 150),
+                "{own}"
+            );
         }
     }
 

@@ -98,6 +98,11 @@ impl ListenerMetrics {
         slot.block.open.add(slot.access, 1);
     }
 
+    /// Number of open connections, over all workers.
+    pub fn open_connections(&self) -> u64 {
+        self.cells.level(|block| &block.open) as u64
+    }
+
     /// Counts the end of an accepted connection.
     #[inline]
     pub fn connection_closed(&self, worker: WorkerId) {

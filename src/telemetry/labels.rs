@@ -435,8 +435,6 @@ labels! {
         Retried = "retried",
         /// Share of failures.
         Ratio = "ratio",
-        /// Share of failures, compared with the other endpoints.
-        Relative = "relative",
         /// Failures within a short time, compared with the other endpoints.
         Surge = "surge",
         /// Response time, compared with the other endpoints.
@@ -845,7 +843,6 @@ impl From<&OutlierEvidence> for Detector {
             OutlierEvidence::ServerErrors { .. } => Self::ServerErrors,
             OutlierEvidence::Retried { .. } => Self::Retried,
             OutlierEvidence::FailureRate { .. } => Self::Ratio,
-            OutlierEvidence::Relative { .. } => Self::Relative,
             OutlierEvidence::Surge { .. } | OutlierEvidence::Streak { .. } => Self::Surge,
             OutlierEvidence::Unserved { .. } | OutlierEvidence::PartlyUnserved { .. } => {
                 match finding.is_silence() {

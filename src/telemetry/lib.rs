@@ -54,7 +54,7 @@ pub use activity::HandleActivity;
 pub use cache::CacheUsage;
 pub use callers::{CallerConnection, CallerCount};
 pub use cells::{Bounds, WorkerId};
-pub use cgroup::Cgroup;
+pub use cgroup::{Cgroup, GroupMemory};
 pub use copies::CopyMetrics;
 pub use diagnostics::{LogControl, LogFormat, LogLevel};
 pub use events::{Event, EventDetails, EventKind, Events};
@@ -66,7 +66,7 @@ pub use handles::{
 pub use labels::*;
 pub use otlp::{OtlpSpan, SpanKind};
 pub use overload::OverloadMetrics;
-pub use process::{Descriptors, ProcessUsage};
+pub use process::{Descriptors, ProcessUsage, ResidentMemory};
 pub use recorder::{BuildInfo, CurrentHandles, Recorder, RecorderSettings};
 pub use sampling::RecentRefusals;
 pub use spans::{SpanBatch, SpanQueue};

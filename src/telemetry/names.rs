@@ -349,7 +349,7 @@ register! {
         PROBLEMS = Gauge "bellwether_problems" Count ["kind", "severity", "subject"]
             "Problems that `bellwether status` currently reports. A series disappears when its problem is resolved";
         SELF_HEALTH = Gauge "bellwether_self_health_score" Count []
-            "How starved of CPU or memory the proxy is, from 0 (healthy) to 7. From 4 upwards, the automatic rules eject no endpoints";
+            "How starved of CPU the proxy is, from 0 (healthy) to 7. From 4 upwards, the automatic rules eject no endpoints";
         FLOW_CONTROL = Gauge "bellwether_flow_control_bytes" Bytes []
             "Amount of `runtime.flow_control.budget` that HTTP/2 and HTTP/3 stream windows are using";
         BUFFER_DISK = Gauge "bellwether_buffer_disk_bytes" Bytes []

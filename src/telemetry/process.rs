@@ -43,6 +43,30 @@ impl ProcessUsage {
     }
 }
 
+/// Resident memory of this process, in bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ResidentMemory {
+    /// All of it.
+    pub total: u64,
+    /// Heap and stacks. The rest is mostly the executable, whose pages the kernel drops when it needs room.
+    pub anonymous: u64,
+}
+
+impl ResidentMemory {
+    /// Reads proc_pid_statm(5), which is much cheaper than [`ProcessUsage::read`].
+    pub fn read() -> Option<Self> {
+        let statm = fs::read_to_string("/proc/self/statm").ok()?;
+        let page = rustix::param::page_size() as u64;
+        let mut pages = statm.split_ascii_whitespace().skip(1).map(str::parse::<u64>);
+        let resident = pages.next()?.ok()?;
+        let of_files = pages.next()?.ok()?;
+        Some(Self {
+            total: resident * page,
+            anonymous: resident.saturating_sub(of_files) * page,
+        })
+    }
+}
+
 /// Number and limit of open descriptors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Descriptors {
@@ -122,6 +146,8 @@ mod tests {
         let usage = ProcessUsage::read().unwrap();
         assert!(usage.resident > 0 && usage.virtual_ > usage.resident && usage.threads > 0);
         assert!(usage.open_fds > Some(0) && usage.started > 1.6e9);
+        let memory = ResidentMemory::read().unwrap();
+        assert!(memory.anonymous > 0 && memory.total > memory.anonymous);
         let descriptors = Descriptors::read().unwrap();
         assert!(descriptors.open > 0 && descriptors.share() < 1.0);
     }

@@ -25,8 +25,6 @@ pub struct VitalSigns {
     pub lag: Duration,
     /// Share of the last second for which the kernel withheld the CPU.
     pub throttled: f32,
-    /// Used share of the memory limit.
-    pub memory: f32,
     /// Used share of the limit of descriptors.
     pub descriptors: f32,
 }
@@ -38,9 +36,8 @@ pub struct Vitals {
     is_scoring: AtomicBool,
     /// Delay in nanoseconds.
     lag: AtomicU64,
-    /// Bits of an `f32`, as are the next two.
+    /// Bits of an `f32`, as is the next.
     throttled: AtomicU32,
-    memory: AtomicU32,
     descriptors: AtomicU32,
     loops: Box<[Loop]>,
 }
@@ -63,7 +60,6 @@ impl Vitals {
             is_scoring: AtomicBool::new(true),
             lag: AtomicU64::new(0),
             throttled: AtomicU32::new(0),
-            memory: AtomicU32::new(0),
             descriptors: AtomicU32::new(0),
             loops: (0..workers).map(|_| Loop::default()).collect(),
         }
@@ -80,7 +76,6 @@ impl Vitals {
         VitalSigns {
             lag: Duration::from_nanos(self.lag.load(Ordering::Relaxed)),
             throttled: share(&self.throttled),
-            memory: share(&self.memory),
             descriptors: share(&self.descriptors),
         }
     }
@@ -115,7 +110,6 @@ impl Vitals {
         self.lag.store(lag, Ordering::Relaxed);
         let share = |bits: &AtomicU32, share: f32| bits.store(share.to_bits(), Ordering::Relaxed);
         share(&self.throttled, reading.throttled);
-        share(&self.memory, reading.memory);
         share(&self.descriptors, reading.descriptors);
     }
 
@@ -169,7 +163,6 @@ mod tests {
         let reading = VitalSigns {
             lag: Duration::from_millis(20),
             throttled: 0.5,
-            memory: 0.25,
             descriptors: 0.125,
         };
         vitals.publish(&reading);

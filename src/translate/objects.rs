@@ -188,7 +188,7 @@ impl Object {
     /// Sorts objects as conflicts are decided: the oldest first, then by `namespace/name`.
     pub(crate) fn cmp_age(&self, other: &Self) -> std::cmp::Ordering {
         fn text(name: &Name) -> impl Iterator<Item = u8> {
-            name.namespace.bytes().chain([b'/']).chain(name.name.bytes())
+            name.namespace.bytes().chain(*b"/").chain(name.name.bytes())
         }
         (self.created.cmp(&other.created))
             .then_with(|| text(self.name()).cmp(text(other.name())))

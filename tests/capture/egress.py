@@ -86,7 +86,7 @@ def a_policy_allows_names_wildcards_ports_and_blocks(client: Pod, hosts: Pod) ->
     serve(hosts)
     mesh.api.pod("server", hosts.v4, None)
     mesh.orders(hosts)
-    assert call(client)[0] == hosts.v4 and is_greeted(client, hosts.v4)
+    eventually(lambda: call(client)[0] == hosts.v4 and is_greeted(client, hosts.v4))
 
     enforce("{ name: a, allow: ['*.pay.example'] }", f"{{ name: b, allow: [{{ hosts: {MAIL}/32, ports: {DB} }}] }}")
     assert reached(client, PAY, "api.pay.example") == {PAY} and is_greeted(client, MAIL)

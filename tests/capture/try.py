@@ -396,15 +396,17 @@ def inbound_rules_relay_nothing_and_fail_closed(client: Pod, server: Pod) -> Non
 
 @scenario
 def a_source_port_of_an_unanswered_attempt_does_not_pass_the_proxy(client: Pod, server: Pod) -> None:
-    def call(*user: str, code: int) -> str:
-        return client.run(*user, *CURL, "-m", "1", "--local-port", "40000", f"http://{server.v4}/", code=code)
+    def call(*wrapper: str, code: int) -> str:
+        return client.run(*wrapper, *CURL, "-m", "1", "--local-port", "40000", f"http://{server.v4}/", code=code)
 
     server.serve((server.v4, 80), echo_http)
     client.sidecar()
     server.run("nft", "table ip cut { chain web { type filter hook input priority 0; tcp dport 80 drop; }; }")
     call(*as_user(PROXY_USER), code=28)
     server.run("nft", "delete table ip cut")
-    call(code=7)
+    # Older kernels take this for the same attempt, which the rules then refuse. Newer ones redirect it like any other.
+    answer = call("sh", "-c", '"$@" 2>/dev/null || test $? = 7', "sh", code=0)
+    assert not answer or json.loads(answer)["hops"] == 1
     assert json.loads(client.run(*CURL, f"http://{server.v4}/"))["hops"] == 1
 
 

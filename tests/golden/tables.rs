@@ -233,6 +233,7 @@ fn samples(key: &str, ty: &FieldType) -> Vec<Value> {
                 "http://127.0.0.1:7",
                 "redis://127.0.0.1:7",
                 "PUT /other",
+                "cookie:other",
             ];
             std::iter::once(value(&examples::of_key(key, ty)))
                 .chain(more.map(Value::from))

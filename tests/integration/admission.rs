@@ -80,7 +80,7 @@ async fn a_limit_that_observes_refuses_nobody_and_counts() {
 #[tokio::test]
 async fn several_limits_hold_at_once_and_each_has_its_status() {
     let upstream = Upstream::answers(200, "ok");
-    let route = "    rate_limit:\n      - { rate: 100/m, burst: 4 }\n      - { rate: 1/m, burst: 1, key: \"query:q\", status: 503 }\n";
+    let route = "    rate_limit:\n      - { rate: 2/m, burst: 4 }\n      - { rate: 1/m, burst: 1, key: \"query:q\", status: 503 }\n";
     let proxy = proxy(&with(route, "", &[upstream.address()])).await;
     let mut client = Client::connect(proxy.web()).await;
     assert_eq!(client.get("/?q=a").await.status, 200);
@@ -322,7 +322,7 @@ async fn a_full_queue_and_a_long_wait_are_refused_each_by_its_name() {
     let first = sent(proxy.web(), "");
     held.holds(1).await;
     get(proxy.web(), "/").await.is_refusal(503, "queue_timeout");
-    // And with a quarter of the time that the request has.
+    // And with only the time that the request has.
     proxy
         .reload(&with("    timeout: 200ms\n", cluster, &[held.address()]))
         .await;
@@ -409,7 +409,7 @@ async fn the_limits_are_exact_over_all_workers() {
 }
 
 #[tokio::test]
-async fn what_lasts_counts_under_every_written_limit() {
+async fn a_stream_counts_under_every_limit_and_a_tunnel_only_on_its_route_and_as_a_connection() {
     let upstream = Upstream::each(|mut peer| async move {
         while let Some(request) = peer.request().await? {
             match request.target.as_str() {
@@ -432,27 +432,37 @@ async fn what_lasts_counts_under_every_written_limit() {
         Ok(())
     });
     let upgrade = "connection: upgrade\r\nupgrade: test\r\n";
-    for (route, cluster, is_counted) in [
-        ("    max_in_flight: 1\n", "", true),
-        ("", "    limits: { max_in_flight: 1, max_queue: 0 }\n", true),
-        (
-            "",
-            "    limits: { max_in_flight_per_endpoint: 1, max_queue: 0 }\n",
-            true,
-        ),
-        ("", "    limits: { max_in_flight: 2, max_queue: 0 }\n", false),
+    let of_cluster = |limit| format!("    limits: {{ {limit}, max_queue: 0 }}\n");
+    for (route, cluster, counted) in [
+        ("    max_in_flight: 1\n", String::new(), [true, true]),
+        ("", of_cluster("max_in_flight: 1"), [false, true]),
+        ("", of_cluster("max_in_flight_per_endpoint: 1"), [false, true]),
+        ("", one_connection("max_queue: 0"), [true, true]),
+        ("", of_cluster("max_in_flight: 2"), [false, false]),
     ] {
-        for (path, fields, status) in [("/tunnel", upgrade, 101), ("/events", "", 200)] {
-            let proxy = proxy(&with(route, cluster, &[upstream.address()])).await;
-            let mut lasting = Client::connect(proxy.web()).await;
-            lasting.send(request("GET", path, fields, b"")).await;
-            assert_eq!(lasting.answer_head().await.0, status);
-            let beside = get(proxy.web(), "/").await;
-            assert_eq!(
-                beside.rejected(),
-                is_counted.then_some("overflow"),
-                "{route}{cluster}{path}"
-            );
+        let config = with(route, &cluster, &[upstream.address()]);
+        let kinds = [("/tunnel", upgrade, 101), ("/events", "", 200)];
+        for ((path, fields, status), is_counted) in kinds.into_iter().zip(counted) {
+            for is_added_later in [false, true] {
+                // A limit of connections that a reload adds is enforced by the pool, which waits for a while.
+                if is_added_later && cluster.contains("connection_pool") {
+                    continue;
+                }
+                let unlimited = with("", "", &[upstream.address()]);
+                let proxy = proxy(if is_added_later { &unlimited } else { &config }).await;
+                let mut lasting = Client::connect(proxy.web()).await;
+                lasting.send(request("GET", path, fields, b"")).await;
+                assert_eq!(lasting.answer_head().await.0, status);
+                if is_added_later {
+                    proxy.reload(&config).await;
+                }
+                let beside = get(proxy.web(), "/").await;
+                assert_eq!(
+                    beside.rejected(),
+                    is_counted.then_some("overflow"),
+                    "{route}{cluster}{path} {is_added_later}"
+                );
+            }
         }
     }
 }
@@ -1126,7 +1136,7 @@ async fn scenario_35_a_process_in_danger_gives_up_what_matters_least_and_recover
     assert_eq!((answer.status, answer.keep_alive), (200, false));
     assert!(soon("the large one is cut", cut).await.expect("no panic"));
     assert_eq!(
-        proxy.admin_get("/readyz").await.status,
+        proxy.admin_get("/livez").await.status,
         200,
         "operators and probes are served"
     );

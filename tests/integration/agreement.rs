@@ -300,7 +300,7 @@ async fn protections_are_listed_with_their_keys_while_they_act() {
             "outlier_detection: off"
         ),
         trial(
-            to(&[good.address(), fresh.address()]),
+            with("", "    slow_start: 10s\n", &[good.address(), fresh.address()]),
             page,
             "slow_start/app",
             "slow_start: off"

@@ -139,7 +139,8 @@ async fn a_caller_without_patience_harms_only_itself() {
 #[tokio::test]
 async fn a_service_that_hangs_is_refused_though_its_callers_set_the_time() {
     let services = [Upstream::stalls(), Upstream::stalls()];
-    let proxy = proxy(&trusting(&services)).await;
+    let fails_fast = "  - cluster: app\n    circuit_breaker: { mode: enforce }\n";
+    let proxy = proxy(&trusting(&services).replace("  - cluster: app\n", fails_fast)).await;
     let web = proxy.web();
     eventually_async("the breaker opens", || async {
         let mut calls = tokio::task::JoinSet::new();

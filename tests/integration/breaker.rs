@@ -136,7 +136,7 @@ async fn scenario_03_a_thousand_clients_are_not_let_loose_on_what_recovers(versi
             async move {
                 while let Some(request) = peer.request().await? {
                     let fails = failing
-                        .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
+                        .try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1))
                         .is_ok();
                     if fails {
                         peer.answer(&request, 500, "", b"").await?;
@@ -151,9 +151,9 @@ async fn scenario_03_a_thousand_clients_are_not_let_loose_on_what_recovers(versi
             }
         })
     };
-    // A probe that is silent for longer than that keeps no place.
+    // A probe that is silent for longer than that keeps no place. With a rate for slow calls, none passes by taking long.
     let route = "    retry: off\n    circuit_breaker: { min_requests: 4, open_duration: 5s, half_open_requests: 3, \
-                 half_open_max_in_flight: 2 }\n";
+                 half_open_max_in_flight: 2, slow_call_rate: 100%, slow_call_duration: 1m }\n";
     let proxy = proxy_over(version, &with(route, "", &[upstream.address()])).await;
     for _ in 0..4 {
         assert_eq!(get(proxy.web(), "/").await.status, 500);

@@ -84,10 +84,12 @@ impl Server {
     }
 }
 
+/// Sends a GET that will get stuck, or a POST if the path ends with `/new`.
 async fn send(proxy: &Proxy, path: &str, fields: &str) -> Client {
+    let method = if path.ends_with("/new") { "POST" } else { "GET" };
     let mut client = Client::connect(proxy.web()).await;
     let fields = format!("x-stuck: 1\r\n{fields}");
-    client.send(request("GET", path, &fields, b"")).await;
+    client.send(request(method, path, &fields, b"")).await;
     client
 }
 
@@ -151,14 +153,23 @@ async fn a_server_that_closes_the_connection_frees_the_slot_for_other_operations
 }
 
 #[tokio::test]
-async fn a_route_whose_requests_may_still_be_running_is_only_probed() {
+async fn a_route_whose_reads_may_still_be_running_is_only_probed() {
+    is_only_probed("/pay").await;
+}
+
+#[tokio::test]
+async fn a_route_whose_writes_may_still_be_running_is_only_probed() {
+    is_only_probed("/pay/new").await;
+}
+
+async fn is_only_probed(path: &str) {
     let server = Server::start(WhenTold::Closes);
     let proxy = server
         .behind("    max_in_flight: 2\n    circuit_breaker: off\n", "")
         .await;
     let clients = [
-        server.stick(&proxy, "/pay", "").await,
-        server.stick(&proxy, "/pay", "").await,
+        server.stick(&proxy, path, "").await,
+        server.stick(&proxy, path, "").await,
     ];
     sleep(3 * PATIENCE).await;
     drop(clients);
@@ -167,13 +178,13 @@ async fn a_route_whose_requests_may_still_be_running_is_only_probed() {
         proxy.metrics().await.sum("bellwether_upstream_connections", &[]) == 0.0
     })
     .await;
-    let mut probe = server.stick(&proxy, "/pay", "").await;
-    get(proxy.web(), "/pay").await.is_refusal(503, "overflow");
+    let mut probe = server.stick(&proxy, path, "").await;
+    get(proxy.web(), path).await.is_refusal(503, "overflow");
     server.finishes.add_permits(1);
     assert_eq!(probe.answer().await.status, 200);
     let _both = [
-        server.stick(&proxy, "/pay", "").await,
-        server.stick(&proxy, "/pay", "").await,
+        server.stick(&proxy, path, "").await,
+        server.stick(&proxy, path, "").await,
     ];
 }
 
@@ -204,6 +215,181 @@ async fn an_operation_that_hangs_leaves_half_of_the_slots_to_the_others() {
 }
 
 #[tokio::test]
+async fn operations_that_hang_share_one_half_and_status_names_them() {
+    for (paths, next, names) in [
+        (["/pay/1", "/pay/new"], "/pay/2", "GET /pay/{id}, POST /pay/new"),
+        (
+            ["/users/alice", "/users/bob"],
+            "/users/carol",
+            "GET /users/alice, GET /users/bob",
+        ),
+    ] {
+        let server = Server::start(WhenTold::GoesOn);
+        let proxy = server
+            .behind("", "    limits: { max_in_flight_per_endpoint: 4 }\n")
+            .await;
+        let _stuck = [
+            server.stick(&proxy, paths[0], "").await,
+            server.stick(&proxy, paths[1], "").await,
+        ];
+        sleep(PATIENCE).await;
+        eventually_async("the status names the operations", || async {
+            assert_eq!(get(proxy.web(), "/page").await.status, 200);
+            let (before, mut waiting) = (server.upstream.requests(), Vec::new());
+            for _ in 0..8 {
+                waiting.push(send(&proxy, next, "").await);
+            }
+            sleep(PATIENCE).await;
+            assert_eq!(server.upstream.requests(), before, "{next} is held back");
+            waiting.truncate(1);
+            queue_holds(&proxy, 1).await;
+            let overview: Value = proxy.admin_get("/api/v1/overview").await.json();
+            let problem = &overview["problems"]["service/app"];
+            problem["why"].as_str().is_some_and(|why| why.contains(names))
+                && problem["you"]
+                    .as_str()
+                    .is_some_and(|you| you.contains("overdue operations"))
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn requests_wait_in_order_of_arrival_until_clients_give_up() {
+    for timeout in ["", ", queue_timeout: 1m"] {
+        let server = Server::start(WhenTold::GoesOn);
+        let proxy = server
+            .behind(
+                "",
+                &format!("    limits: {{ max_in_flight_per_endpoint: 1{timeout} }}\n"),
+            )
+            .await;
+        let mut clients = vec![server.stick(&proxy, "/items/0", "").await];
+        for number in 1..=8 {
+            clients.push(send(&proxy, "/items/1", &format!("x-number: {number}\r\n")).await);
+            queue_holds(&proxy, number).await;
+        }
+        sleep(PATIENCE).await;
+        let next_is = async |number| {
+            let before = server.upstream.requests();
+            server.finishes.add_permits(1);
+            eventually("the next request is sent", || server.upstream.requests() > before).await;
+            assert_eq!(
+                server.upstream.last().fields.get("x-number"),
+                Some(number),
+                "{timeout}"
+            );
+        };
+        next_is("1").await;
+        clients.drain(2..6);
+        queue_holds(&proxy, 3).await;
+        next_is("8").await;
+    }
+}
+
+#[tokio::test]
+async fn a_long_wait_changes_the_order_only_if_the_queue_is_full() {
+    for (max_queue, order) in [(3, ["1", "3", "2"]), (4, ["1", "2", "3"])] {
+        let server = Server::start(WhenTold::GoesOn);
+        let limits = format!("    limits: {{ max_in_flight_per_endpoint: 1, max_queue: {max_queue} }}\n");
+        let proxy = server.behind("", &limits).await;
+        let mut clients = vec![server.stick(&proxy, "/items/0", "").await];
+        for number in 1..=3 {
+            clients.push(send(&proxy, "/items/1", &format!("x-number: {number}\r\n")).await);
+            queue_holds(&proxy, number).await;
+        }
+        sleep(3 * PATIENCE).await;
+        for number in order {
+            let before = server.upstream.requests();
+            server.finishes.add_permits(1);
+            eventually("the next request is sent", || server.upstream.requests() > before).await;
+            assert_eq!(server.upstream.last().fields.get("x-number"), Some(number));
+        }
+    }
+}
+
+#[tokio::test]
+async fn requests_that_hang_at_a_frozen_endpoint_do_not_hold_back_those_for_another() {
+    let (frozen, healthy) = (Upstream::stalls(), Upstream::named("healthy"));
+    let cluster = "    limits: { max_in_flight_per_endpoint: 2, max_queue: 0 }\n    load_balancing: round_robin\n    \
+                   outlier_detection: off\n";
+    let endpoints = [frozen.address(), healthy.address()];
+    let proxy = proxy(&with("    retry: off\n", cluster, &endpoints)).await;
+    let mut clients = Vec::new();
+    while frozen.requests() < 2 {
+        clients.push(send(&proxy, "/page", "").await);
+        eventually("the request is at a server", || {
+            frozen.requests() + healthy.requests() == clients.len()
+        })
+        .await;
+    }
+    sleep(3 * PATIENCE).await;
+    for path in ["/other", "/page", "/other", "/page"] {
+        assert_eq!(get(proxy.web(), path).await.text(), "healthy");
+    }
+}
+
+#[tokio::test]
+async fn an_operation_that_hangs_at_one_endpoint_goes_on_at_another() {
+    let (stalling, healthy) = (Server::start(WhenTold::GoesOn), Upstream::named("healthy"));
+    let cluster = "    limits: { max_in_flight: 6, max_queue: 0 }\n    load_balancing: round_robin\n    \
+                   outlier_detection: off\n";
+    let endpoints = [stalling.upstream.address(), healthy.address()];
+    let proxy = proxy(&with("    retry: off\n", cluster, &endpoints)).await;
+    let mut clients = Vec::new();
+    while stalling.upstream.requests() < 3 {
+        clients.push(send(&proxy, "/page", "").await);
+        eventually("the request is at a server", || {
+            stalling.upstream.requests() + healthy.requests() == clients.len()
+        })
+        .await;
+    }
+    sleep(3 * PATIENCE).await;
+    for _ in 0..4 {
+        assert_eq!(get(proxy.web(), "/other").await.text(), "healthy");
+        assert_eq!(get(proxy.web(), "/page").await.text(), "healthy");
+    }
+}
+
+#[tokio::test]
+async fn a_large_endpoint_is_not_avoided_for_its_long_requests() {
+    let (large, small) = (Server::start(WhenTold::GoesOn), Upstream::named("small"));
+    let proxy = proxy(&format!(
+        "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: app\nclusters:\n  app:\n    endpoints: [{{ address: '{}', weight: 100 }}, '{}']\n    \
+         limits: {{ max_in_flight: 6 }}\n    load_balancing: round_robin\n    outlier_detection: off\n",
+        large.upstream.address(),
+        small.address()
+    ))
+    .await;
+    let mut exports = Vec::new();
+    for _ in 0..3 {
+        exports.push(large.stick(&proxy, "/export", "").await);
+    }
+    sleep(3 * PATIENCE).await;
+    assert_eq!(get(proxy.web(), "/page").await.text(), "ok");
+}
+
+#[tokio::test]
+async fn a_request_that_a_fallback_cluster_can_serve_does_not_wait_for_long() {
+    let (server, spare) = (Server::start(WhenTold::GoesOn), Upstream::named("spare"));
+    let config = format!(
+        "listeners: {{ web: 127.0.0.1:0 }}\nroutes: [{{ cluster: app, fallback: {{ cluster: spare }} }}]\nclusters:\n  \
+         app: {{ endpoints: [{}], limits: {{ max_in_flight: 1 }} }}\n  spare: {{ endpoints: [{}] }}\n",
+        server.upstream.address(),
+        spare.address(),
+    );
+    let proxy = proxy(&config).await;
+    assert_eq!(get(proxy.web(), "/").await.status, 200);
+    let _stuck = server.stick(&proxy, "/pay", "").await;
+    // A write stays with its cluster, so it is still waiting when the later read has been served.
+    let mut write = send(&proxy, "/pay/new", "").await;
+    queue_holds(&proxy, 1).await;
+    assert_eq!(get(proxy.web(), "/").await.text(), "spare");
+    server.finishes.add_permits(2);
+    assert_eq!(write.answer().await.text(), "ok");
+}
+
+#[tokio::test]
 async fn a_free_slot_goes_to_the_tenant_that_holds_the_fewest() {
     for (key, next) in [("    tenant: header:x-tenant\n", "quiet"), ("", "noisy")] {
         let server = Server::start(WhenTold::GoesOn);
@@ -211,12 +397,6 @@ async fn a_free_slot_goes_to_the_tenant_that_holds_the_fewest() {
             .behind("", &format!("    limits: {{ max_in_flight: 2 }}\n{key}"))
             .await;
         let (noisy, quiet) = ("x-tenant: noisy\r\n", "x-tenant: quiet\r\n");
-        // The operation is known to be slow, so its requests may wait for longer than a second.
-        let mut first = server.stick(&proxy, "/report", noisy).await;
-        sleep(3 * PATIENCE).await;
-        server.finishes.add_permits(1);
-        assert_eq!(first.answer().await.status, 200);
-
         let mut clients = vec![
             server.stick(&proxy, "/report", noisy).await,
             server.stick(&proxy, "/report", noisy).await,
@@ -227,7 +407,7 @@ async fn a_free_slot_goes_to_the_tenant_that_holds_the_fewest() {
         }
         sleep(PATIENCE).await;
         server.finishes.add_permits(1);
-        eventually("the next request is sent", || server.upstream.requests() == 4).await;
+        eventually("the next request is sent", || server.upstream.requests() == 3).await;
         assert_eq!(server.upstream.last().fields.get("x-tenant"), Some(next));
     }
 }

@@ -76,7 +76,7 @@ async fn the_head_is_sent_before_the_reset_on_a_full_http2_connection() {
     let proxy = proxy(&to(&[endpoint.upstream.address()])).await;
     let socket = TcpStream::connect(proxy.web()).await.expect("a connection");
     let (mut downlink, uplink) = socket.into_split();
-    let (received, mut delivered) = tokio::io::simplex(1 << 16);
+    let (mut delivered, received) = tokio_util::io::simplex::new(1 << 16);
     let mut builder = h2::client::Builder::new();
     builder
         .initial_window_size(32 << 20)

@@ -315,12 +315,10 @@ async fn one_endpoint_gets_all_requests_and_hears_that_it_leads() {
         "the first one is preferred"
     );
     assert_eq!(write(&proxy).await.text(), "a");
-    let epoch = services[0]
-        .upstream
-        .last()
-        .fields
-        .get("x-bellwether-epoch")
-        .map(str::to_owned);
+    // The service also receives health checks.
+    let received = services[0].upstream.received();
+    let written = received.iter().find(|request| request.method == "POST").unwrap();
+    let epoch = written.fields.get("x-bellwether-epoch").map(str::to_owned);
     for _ in 0..10 {
         assert_eq!(crate::support::client::get(proxy.web(), "/").await.text(), "a");
     }

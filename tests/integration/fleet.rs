@@ -204,11 +204,16 @@ async fn who_may_not_use_redis_is_told_why() {
     is_connected(&second).await;
     assert!(is_shared(&first, &second).await);
     for (name, password, why) in [
-        ("proxy", "wrong", "WRONGPASS"),
-        ("reader", "secret", "can't run this command"),
+        ("proxy", "wrong", &["WRONGPASS"][..]),
+        // Redis has changed its wording.
+        (
+            "reader",
+            "secret",
+            &["can't run this command", "has no permissions"],
+        ),
     ] {
         let proxy = as_user(name, password).await;
-        eventually(why, || proxy.stderr().contains(why)).await;
+        eventually(why[0], || why.iter().any(|why| proxy.stderr().contains(why))).await;
         assert_eq!(passed(proxy.web(), name, 20).await, 10, "it limits alone");
     }
 }

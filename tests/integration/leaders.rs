@@ -839,3 +839,20 @@ async fn a_write_that_waits_for_a_connection_follows_a_new_leader() {
     assert_eq!(a.written(), ["first"]);
     assert_eq!(b.written(), ["second"]);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stalled_disk_does_not_keep_the_writes_from_a_new_leader() {
+    let members = three();
+    let [a, b, _] = &members;
+    a.leads(1);
+    let proxy = proxy(&(config(&members, "", "") + "runtime: { state_file: state }\n")).await;
+    assert_eq!(write(&proxy, "1").await.text(), "a");
+    // Opening a pipe that nobody reads blocks, as a frozen file system does.
+    let mut stall = std::process::Command::new("mkfifo");
+    stall.arg(proxy.folder().join("state.leaders.new"));
+    crate::support::eventually("the disk stalls", || stall.output().unwrap().status.success()).await;
+    a.follows();
+    b.leads(2);
+    leader_is(&proxy, b).await;
+    assert_eq!(write(&proxy, "2").await.text(), "b");
+}

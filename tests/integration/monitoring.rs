@@ -43,7 +43,7 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
     let files = pki.issue("web", &["shop.test"]);
     let routes = format!(
         "  secure: {{ address: '127.0.0.1:0', tls: {{ certificates: [{{ cert: {}, key: {} }}] }} }}\nroutes:\n  \
-         - {{ name: pay, match: {{ path: /pay }}, cluster: payments }}\n  \
+         - {{ name: pay, match: {{ path: /pay }}, cluster: payments, circuit_breaker: {{ mode: enforce }} }}\n  \
          - {{ name: news, match: {{ path: /news }}, cluster: news, cache: {{ ttl: 1h }} }}\n  \
          - {{ name: busy, match: {{ path: /busy }}, cluster: busy }}\n  \
          - {{ name: search, match: {{ path: /search }}, cluster: search }}\n",

@@ -1,4 +1,4 @@
-//! The breaker that every route has unasked: what it refuses while a service is down, what it leaves alone, and how soon
+//! The breaker without thresholds: what it refuses while a service is down, what it leaves alone, and how soon
 //! everybody is served when the service is back. Each claim has a control with a setting that breaks it.
 
 use std::net::SocketAddr;
@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::support::client::{Client, get, request};
+use crate::support::client::{Client, ask, get, request};
 use crate::support::eventually_async;
 use crate::support::proxy::{Proxy, proxy, with};
 use crate::support::upstream::{Peer, Received, Upstream};
@@ -86,6 +86,7 @@ async fn until_good(proxy: &Proxy) -> Duration {
     began.elapsed()
 }
 
+const FAILS_FAST: &str = "    circuit_breaker: { mode: enforce }\n";
 /// Keeps a route refused for longer than any test waits for the default.
 const SLOW: &str = "    circuit_breaker: { open_duration: 15s }\n";
 /// Far more than the default takes to find out, far less than [`SLOW`].
@@ -102,6 +103,7 @@ async fn one_broken_page_costs_the_others_nothing() {
     });
     for (route, is_harmful) in [
         ("", false),
+        (FAILS_FAST, false),
         ("    circuit_breaker: { failure_rate: 50% }\n", true),
     ] {
         let proxy = proxy(&with(route, "", &[upstream.address()])).await;
@@ -127,7 +129,7 @@ async fn one_broken_page_costs_the_others_nothing() {
 #[tokio::test]
 async fn a_service_that_is_down_is_asked_now_and_then_and_served_at_once_when_it_is_back() {
     let (upstream, mood) = moody(OK);
-    let proxy = proxy(&with("", "", &[upstream.address()])).await;
+    let proxy = proxy(&with(FAILS_FAST, "", &[upstream.address()])).await;
     assert_eq!(get(proxy.web(), "/").await.status, 200);
     mood.is(FAILS);
     opens(&proxy).await;
@@ -148,7 +150,7 @@ async fn a_service_that_is_down_is_asked_now_and_then_and_served_at_once_when_it
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     let (sent, seconds) = (upstream.requests() - before, began.elapsed().as_secs_f64());
-    let most = seconds / 0.15 + seconds / 0.8 + 2.0;
+    let most = seconds + 3.0;
     assert!(sent >= 2 && sent as f64 <= most, "{sent} in {seconds} s");
 
     mood.is(WELL);
@@ -209,7 +211,7 @@ async fn the_only_endpoint_is_killed_and_comes_back() {
         let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
         let address = socket.local_addr().expect("bound");
         let upstream = Upstream::on(socket, serve);
-        let proxy = proxy(&with("", cluster, &[address])).await;
+        let proxy = proxy(&with(FAILS_FAST, cluster, &[address])).await;
         assert_eq!(get(proxy.web(), "/").await.status, 200);
         upstream.stop();
         eventually_async("requests are refused at once", || async {
@@ -226,7 +228,12 @@ async fn the_only_endpoint_is_killed_and_comes_back() {
 #[tokio::test]
 async fn a_service_that_hangs_is_refused_and_its_silent_probes_keep_nobody_out() {
     let (upstream, mood) = moody(OK);
-    let proxy = proxy(&with("    timeout: 2s\n", "", &[upstream.address()])).await;
+    let proxy = proxy(&with(
+        &format!("{FAILS_FAST}    timeout: 2s\n"),
+        "",
+        &[upstream.address()],
+    ))
+    .await;
     mood.is(HANGS);
     // Users do not wait for each other.
     let crowd = || async {
@@ -278,9 +285,9 @@ async fn streams_that_last_close_a_breaker_as_pages_do() {
         "    circuit_breaker: { min_requests: 4, open_duration: 300ms, max_open_duration: 300ms }\n";
     let of_endpoints = written.replace("{ min", "{ scope: endpoint, min");
     for (route, answer, method, fields) in [
-        ("", EVENTS, "GET", ""),
-        ("", GRPC, "POST", grpc),
-        ("", SOCKET, "GET", UPGRADE),
+        (FAILS_FAST, EVENTS, "GET", ""),
+        (FAILS_FAST, GRPC, "POST", grpc),
+        (FAILS_FAST, SOCKET, "GET", UPGRADE),
         (written, EVENTS, "GET", ""),
         (written, GRPC, "POST", grpc),
         (written, SOCKET, "GET", UPGRADE),
@@ -358,7 +365,7 @@ async fn grpc_streams_that_had_lasted_eject_nobody_when_their_server_restarts() 
 #[tokio::test]
 async fn what_an_operator_opens_refuses_strangers_too() {
     let (upstream, mood) = moody(OK);
-    let proxy = proxy(&with("", "", &[upstream.address()])).await;
+    let proxy = proxy(&with(FAILS_FAST, "", &[upstream.address()])).await;
     mood.is(FAILS);
     opens(&proxy).await;
     let order = "{\"state\": \"open\", \"ttl\": \"10m\", \"reason\": \"drill\"}";
@@ -415,5 +422,136 @@ async fn answers_that_break_off_open_it_only_where_a_rate_is_written() {
             false => state(&proxy).await != "closed",
         };
         assert_eq!(is_refused, is_open, "{breaker}");
+    }
+}
+
+/// Sends failing requests until the breaker has left the closed state.
+async fn leaves_closed(proxy: &Proxy, target: &str) {
+    eventually_async("the breaker opens", || async {
+        get(proxy.web(), target).await;
+        state(proxy).await != "closed"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_backup_that_recovers_during_an_outage_gets_the_reads() {
+    let ((main, broken), (backup, mood)) = (moody(OK), moody(OK));
+    let config = format!(
+        "listeners: {{ web: 127.0.0.1:0 }}\nroutes: [{{ cluster: app }}]\nclusters:\n  \
+         app: {{ endpoints: [{}, {{ address: \"{}\", priority: 1 }}] }}\n",
+        main.address(),
+        backup.address(),
+    );
+    let proxy = proxy(&config).await;
+    broken.is(FAILS);
+    mood.is(FAILS);
+    leaves_closed(&proxy, "/").await;
+    mood.is(WELL);
+    eventually_async("the backup serves", || async {
+        get(proxy.web(), "/").await.status == 200
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_default_breaker_opens_and_is_reported_but_refuses_nothing() {
+    let error_page = "    fallback: { when: proxy_error, direct_response: { body: sorry } }\n";
+    for route in ["", error_page, "    retry: { retry_on: [gateway_error] }\n"] {
+        let (upstream, mood) = moody(OK);
+        let proxy = proxy(&with(route, "", &[upstream.address()])).await;
+        mood.is(FAILS);
+        leaves_closed(&proxy, "/").await;
+        // The retry budget fills again.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let before = upstream.requests();
+        for _ in 0..20 {
+            assert_eq!(get(proxy.web(), "/").await.rejected(), None, "{route}");
+        }
+        let is_retried = upstream.requests() - before > 20;
+        assert_eq!(is_retried, route.contains("retry_on"), "{route}");
+        eventually_async("the status", || async {
+            get(proxy.web(), "/").await;
+            let overview = proxy.admin_get("/api/v1/overview").await.text();
+            overview.contains("Circuit breaker route-1 is open, but rejects nothing")
+        })
+        .await;
+        mood.is(WELL);
+        assert_eq!(get(proxy.web(), "/").await.status, 200);
+        assert_eq!(state(&proxy).await, "closed");
+    }
+}
+
+#[tokio::test]
+async fn the_default_breaker_diverts_to_a_fallback_but_no_write_for_failing_reads() {
+    let main = Upstream::each(|mut peer| async move {
+        while let Some(request) = peer.request().await? {
+            let status = if request.method == "GET" { 503 } else { 200 };
+            peer.answer(&request, status, "", b"main").await?;
+        }
+        Ok(())
+    });
+    let spare = Upstream::named("spare");
+    let cluster = format!("  spare: {{ endpoints: [\"{}\"] }}\n", spare.address());
+    let config = with("    fallback: { cluster: spare }\n", "", &[main.address()]);
+    let proxy = proxy(&config.replace("clusters:\n", &format!("clusters:\n{cluster}"))).await;
+    leaves_closed(&proxy, "/page").await;
+    eventually_async("a read is diverted", || async {
+        assert_eq!(get(proxy.web(), "/page").await.status, 200);
+        let diverted = [("reason", "breaker_open")];
+        proxy.metrics().await.sum("bellwether_fallbacks_total", &diverted) > 0.0
+    })
+    .await;
+    assert_eq!(ask(proxy.web(), "PUT", "/page", "", b"new").await.text(), "main");
+}
+
+#[tokio::test]
+async fn the_failures_of_one_tenant_divert_no_write_of_another() {
+    let main = Upstream::each(|mut peer| async move {
+        while let Some(request) = peer.request().await? {
+            let status = if request.body == b"17" { 503 } else { 200 };
+            peer.answer(&request, status, "", b"main").await?;
+        }
+        Ok(())
+    });
+    let spare = Upstream::named("spare");
+    let cluster = format!("  spare: {{ endpoints: [\"{}\"] }}\n", spare.address());
+    let config = with("    fallback: { cluster: spare }\n", "", &[main.address()]);
+    let config = config.replace("clusters:\n", &format!("clusters:\n{cluster}"));
+    let places = [
+        ("/t/ID/orders", ""),
+        ("/orders?t=ID", ""),
+        ("/orders", "x-tenant: ID\r\n"),
+    ];
+    futures_util::future::join_all(places.map(async |(target, header)| {
+        let proxy = proxy(&config).await;
+        let order = async |tenant: &str| {
+            let (target, header) = (target.replace("ID", tenant), header.replace("ID", tenant));
+            ask(proxy.web(), "POST", &target, &header, tenant.as_bytes()).await
+        };
+        eventually_async("a write is diverted", || async {
+            order("17").await.status == 200
+        })
+        .await;
+        assert_eq!(order("42").await.text(), "main", "{target} {header}");
+    }))
+    .await;
+}
+
+#[tokio::test]
+async fn a_probe_that_takes_long_keeps_no_breaker_open() {
+    let (upstream, mood) = moody(OK);
+    let route = "    circuit_breaker: { consecutive_failures: 3 }\n";
+    let proxy = proxy(&with(route, "", &[upstream.address()])).await;
+    mood.is(FAILS);
+    opens(&proxy).await;
+    mood.is(HANGS);
+    let mut waiting = Vec::new();
+    while state(&proxy).await != "closed" {
+        assert!(waiting.len() < 300, "it stays open");
+        let mut client = Client::connect(proxy.web()).await;
+        client.send(request("GET", "/report", "", b"")).await;
+        waiting.push(client);
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

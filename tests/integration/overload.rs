@@ -305,7 +305,7 @@ async fn status_names_an_operation_whose_clients_all_give_up() {
 }
 
 #[tokio::test]
-async fn status_sees_a_growing_queue_and_prints_the_limit() {
+async fn status_sees_a_growing_queue_and_advises_a_limit_without_guessing_its_size() {
     let server = Server::start();
     let proxy = proxy(&with("", "", &[server.upstream.address()])).await;
     for _ in 0..12 {
@@ -322,9 +322,9 @@ async fn status_sees_a_growing_queue_and_prints_the_limit() {
     eventually_async("the status has the limit", || async {
         let overview: Value = proxy.admin_get("/api/v1/overview").await.json();
         let advice = overview["problems"]["queue_growing/app"]["you"].as_str();
-        // On a busy machine, the one worker can pass for a few that have become slower.
-        let setting = |limit| format!("`limits: {{ max_in_flight_per_endpoint: {limit} }}`");
-        advice.is_some_and(|advice| (1..=4).any(|limit| advice.contains(&setting(limit))))
+        advice.is_some_and(|advice| {
+            advice.contains("max_in_flight_per_endpoint") && !advice.contains(char::is_numeric)
+        })
     })
     .await;
     assert!(

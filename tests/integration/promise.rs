@@ -631,6 +631,28 @@ async fn the_request_of_a_client_that_has_given_up_does_not_arrive_after_its_ret
 }
 
 #[tokio::test]
+async fn the_message_of_a_client_that_has_closed_arrives_before_a_newer_request() {
+    for _ in 0..5 {
+        let away = stopped().await;
+        let config = format!(
+            "listeners:\n  web: {{ address: 127.0.0.1:0, tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [\"{}\"] }}\n",
+            away.address()
+        );
+        let proxy = proxy(&config).await;
+        let mut client = Client::connect(proxy.web()).await;
+        client
+            .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nold")
+            .await;
+        drop(client);
+        has_been_refused(&proxy).await;
+        let back = start_at(away.address());
+        assert_eq!(ask(proxy.web(), "PUT", "/", "", b"new").await.status, 200);
+        eventually("both requests arrive", || back.requests() == 2).await;
+        assert_eq!(back.last().body, b"new");
+    }
+}
+
+#[tokio::test]
 async fn a_service_that_never_responds_gets_the_message_of_a_client_that_lingers() {
     use tokio::io::AsyncReadExt;
     let away = stopped().await;

@@ -362,7 +362,7 @@ impl Asked {
     async fn explained(&self, proxy: &Proxy) -> String {
         let mut headers = serde_json::Map::new();
         let length = self.body().len().to_string();
-        let length = Some(("content-length", &*length)).filter(|_| !self.body().is_empty());
+        let length = (!self.body().is_empty()).then_some(("content-length", &*length));
         for (name, value) in self.lines().chain(length) {
             let values = headers.entry(name).or_insert_with(|| json!([]));
             values.as_array_mut().unwrap().push(value.into());

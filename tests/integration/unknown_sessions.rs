@@ -108,7 +108,7 @@ fn cookie(set_cookie: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_lasts_until_its_response_ends_and_a_public_response_gets_no_cookie() {
+async fn a_write_lasts_until_its_response_ends_and_a_public_response_starts_no_session() {
     let (end, ends) = tokio::sync::watch::channel(false);
     let (proxy, _leader, _replica) = with_stream(ends).await;
     let mut stream = Client::connect(proxy.web()).await;
@@ -126,8 +126,9 @@ async fn a_write_lasts_until_its_response_ends_and_a_public_response_gets_no_coo
     end.send_replace(true);
     stream.until_closed().await;
     let logo = read("/logo").await;
-    assert_eq!((&*logo.text(), logo.fields.get("set-cookie")), ("1", None));
+    assert_eq!((&*logo.text(), logo.fields.has("set-cookie")), ("1", true));
     assert_eq!(read("/").await.text(), "1");
+    assert!(!get(proxy.web(), "/logo").await.fields.has("set-cookie"));
 }
 
 #[tokio::test(flavor = "multi_thread")]

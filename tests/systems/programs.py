@@ -73,13 +73,18 @@ async def npm(package: str) -> Path:
     return home / "node_modules"
 
 
-async def patroni(lab: Lab, version: str = PATRONI) -> tuple[Path, Path]:
-    """A Python and its packages. Patroni runs as PostgreSQL's own user, who may read neither our home nor our Python."""
+async def patroni(lab: Lab, version: str | None = None) -> tuple[Path, Path]:
+    """A Python and its packages. Patroni runs as PostgreSQL's own user, who may read neither our home nor our Python.
+
+    If no version is named, `PATRONI_PACKAGES` can name a folder in which pip has installed another than the usual one."""
     postgres()
     python = debian("/usr/bin/python3", "python3")
+    if not version and (chosen := os.environ.get("PATRONI_PACKAGES")):
+        return python, shutil.copytree(chosen, lab.folder / "packages")
+    version = version or PATRONI
     home = KEPT / f"patroni-{version}"
     if not (home / "patroni").exists():
         await install(
             sys.executable, "-m", "pip", "--python", python, "install", "--quiet", "--target", home,
-            f"patroni[etcd3]=={version}", "psycopg2-binary", "setuptools<81")
+            f"patroni[etcd3]=={version}", "psycopg2-binary", "setuptools<81", "ydiff<1.3")
     return python, shutil.copytree(home, lab.folder / "packages")

@@ -33,6 +33,8 @@ pub(crate) struct RouteFacts {
     pub(crate) has_fallback: bool,
     /// Breaker that refuses requests because of failures.
     pub(crate) breaker: Option<BreakerFacts>,
+    /// Name of a breaker that failures have opened, and that only observes.
+    pub(crate) observing_breaker: Option<String>,
 }
 
 impl RouteFacts {

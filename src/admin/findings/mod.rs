@@ -43,8 +43,10 @@ pub(crate) use journal::{JournalLine, OpenProblem, ProblemJournal};
 pub(crate) use leader::{mark_members, mark_stalled};
 pub(crate) use member::{GroupReview, MemberWatch};
 pub use mesh::MeshNotice;
-pub use notice::Notice;
-pub(crate) use overload::{add_abandoned, add_growing_queue, add_overload, name_holders};
+pub use notice::{Notice, Obstacle};
+pub(crate) use overload::{
+    add_abandoned, add_growing_queue, add_overload, explain_full_limit, name_holders, overdue_holders,
+};
 pub(crate) use protection::Protection;
 pub use rejected::{RejectedConnections, RejectedRequests};
 pub(crate) use silence::{Activity, Hang, SilenceWatch};

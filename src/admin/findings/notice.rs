@@ -11,6 +11,26 @@ use bellwether_core::shed::OverloadLevel;
 use bellwether_core::status::words::{counted, shell_word, span};
 use bellwether_core::status::{Dropped, Finding, Impact, PRESENT};
 
+/// What keeps the proxy from accepting connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Obstacle {
+    /// The system call fails.
+    AcceptFails,
+    /// Every listener has reached its `max_connections`.
+    ListenersFull,
+}
+
+impl Obstacle {
+    /// What `/readyz` is waiting for.
+    #[must_use]
+    pub const fn condition(self) -> &'static str {
+        match self {
+            Self::AcceptFails => "the resources to accept connections",
+            Self::ListenersFull => "a listener that is below its max_connections",
+        }
+    }
+}
+
 /// A condition that may need the attention of an operator.
 #[derive(Debug, Clone, PartialEq)]
 #[expect(missing_docs, reason = "the comment of each variant covers its fields")]
@@ -55,6 +75,10 @@ pub enum Notice {
         refuses_requests: bool,
         evidence: String,
     },
+    /// The memory budget keeps the cache below its configured size.
+    CacheReduced { evidence: String },
+    /// No connections are accepted, for another reason than the overload guard.
+    NotAccepting(Obstacle),
     /// The process distrusts its own measurements; `throttled` is the share of time without the CPU.
     Unwell { lag: Duration, throttled: f32 },
     /// Readiness has waited for this condition longer than a start usually takes.
@@ -135,6 +159,8 @@ impl Notice {
                 refuses_requests,
                 evidence,
             } => overload(*level, *is_enforced, *refuses_requests)?.why(evidence),
+            Self::CacheReduced { evidence } => cache_reduced().why(evidence),
+            Self::NotAccepting(obstacle) => not_accepting(*obstacle),
             Self::Unwell { lag, throttled } => slow_machine(*lag, *throttled),
             Self::NotReady { condition } => not_ready(condition),
             Self::StuckTransactions { route, count } => stuck(route, *count),
@@ -279,7 +305,7 @@ fn overload(level: OverloadLevel, is_enforced: bool, refuses_requests: bool) -> 
         OverloadLevel::High if !refuses_requests => (Impact::Covered, "Closes idle connections."),
         OverloadLevel::Critical if !refuses_requests => (
             Impact::Refusing,
-            "Closes idle connections and stops accepting new ones.",
+            "Closes idle connections, stops accepting new ones, and responds to /readyz with 503.",
         ),
         OverloadLevel::High => (
             Impact::Refusing,
@@ -287,7 +313,7 @@ fn overload(level: OverloadLevel, is_enforced: bool, refuses_requests: bool) -> 
         ),
         OverloadLevel::Critical => (
             Impact::Refusing,
-            "Refuses requests and stops accepting connections.",
+            "Refuses requests, stops accepting connections, and responds to /readyz with 503.",
         ),
     };
     let finding = Finding::new("overload", "process", impact, "The proxy is overloaded");
@@ -296,6 +322,39 @@ fn overload(level: OverloadLevel, is_enforced: bool, refuses_requests: bool) -> 
             .does(does)
             .you("Give the proxy more of the resource that it is short of, or add more proxies."),
     )
+}
+
+fn cache_reduced() -> Finding {
+    Finding::new(
+        "cache_reduced",
+        "process",
+        Impact::Covered,
+        "The cache is smaller than configured",
+    )
+    .does("Evicts cached responses early, to leave enough memory for requests.")
+    .you("Give the proxy more memory, or lower `runtime.cache.max_size`.")
+}
+
+fn not_accepting(obstacle: Obstacle) -> Finding {
+    let (why, you) = match obstacle {
+        Obstacle::AcceptFails => (
+            "The system keeps failing to accept connections, which usually means that the proxy has run out of file descriptors.",
+            "Find the error in the proxy's log, and raise the limit that it names.",
+        ),
+        Obstacle::ListenersFull => (
+            "Every listener has as many connections as its `max_connections` allows.",
+            "Raise `max_connections`, or add more proxies.",
+        ),
+    };
+    Finding::new(
+        "not_accepting",
+        "process",
+        Impact::Refusing,
+        "The proxy accepts no connections",
+    )
+    .why(why)
+    .does("Keeps serving the open connections, and responds to /readyz with 503.")
+    .you(you)
 }
 
 fn slow_machine(lag: Duration, throttled: f32) -> Finding {

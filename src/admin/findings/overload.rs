@@ -1,8 +1,11 @@
 //! The problems of a service that gets more requests than it can answer in time, from a growing queue to an overload.
 
+use bellwether_core::bulkhead::Overdue;
 use bellwether_core::overload::{AbandonedOperation, GrowingQueue, Report};
-use bellwether_core::status::words::{counted, one_line, span};
+use bellwether_core::status::words::{counted, listed, one_line, span};
 use bellwether_core::status::{Finding, Impact};
+
+use super::service::REQUESTS_FAIL;
 
 /// Adds the problem of an overloaded service to `findings`, in the place of those that are its symptoms.
 ///
@@ -36,7 +39,7 @@ pub(crate) fn add_overload(
         .you(format!(
             "Add endpoints or workers, or find out what has made the service slower or busier. {} To choose which requests \
              are shed first, give routes a `priority`.",
-            limit_advice(cluster, service, report.workers),
+            limit_advice(cluster, service),
         ));
     overload.id = format!("service/{service}");
     overload.since = Some(report.since);
@@ -82,7 +85,7 @@ pub(crate) fn add_growing_queue(
         .does("Keeps sending every request, because clients are still being served.")
         .you(format!(
             "Add endpoints or workers, or find out what has made the service slower or busier. {}",
-            limit_advice(cluster, service, queue.workers),
+            limit_advice(cluster, service),
         ));
     growing.since = Some(queue.since);
     for hanging in findings
@@ -153,6 +156,36 @@ pub(crate) fn name_holders(findings: &mut [Finding], cluster: &str, service: &st
     }
 }
 
+/// The sentence that names the overdue operations of a cluster with a limit.
+pub(crate) fn overdue_holders(overdue: &Overdue) -> String {
+    format!(
+        "Overdue operations hold {}: {}.",
+        counted(overdue.slots.into(), "slot"),
+        listed(overdue.names.iter().cloned(), ", "),
+    )
+}
+
+/// Corrects the advice for a cluster whose limit is what makes requests wait or fail. `queued` requests wait for a slot.
+pub(crate) fn explain_full_limit(findings: &mut [Finding], cluster: &str, queued: u32, has_overdue: bool) {
+    let id = format!("service/{cluster}");
+    let is_symptom =
+        |finding: &&mut Finding| finding.id == id && [REQUESTS_FAIL, "queue"].contains(&finding.cause);
+    for finding in findings.iter_mut().filter(is_symptom) {
+        let queued = counted(queued.into(), "request");
+        if has_overdue {
+            finding.does = format!(
+                "Holds {queued} in a queue. Overdue operations get only half of the slots while others are being served."
+            );
+            finding.you = "Find out what the overdue operations wait for. A higher limit would only let them occupy more workers.".to_owned();
+        } else {
+            finding.does =
+                format!("Holds {queued} in the queue of the concurrency limit, and serves the newest first.");
+            finding.you =
+                format!("Add endpoints, or raise the concurrency limit if {cluster} can handle more load.");
+        }
+    }
+}
+
 /// The problem of a service that does not respond at all.
 fn hang_of<'a>(findings: &'a mut [Finding], service: &str) -> Option<&'a mut Finding> {
     let id = format!("service/{service}");
@@ -170,16 +203,15 @@ fn of_service(finding: Finding, cluster: &str, service: &str) -> Finding {
     }
 }
 
-fn limit_advice(cluster: &str, service: &str, workers: u32) -> String {
+/// The advice has no number, because the proxy sees only how many requests a server has accepted, and not how many it works on.
+fn limit_advice(cluster: &str, service: &str) -> String {
     let setting = match service == cluster {
-        true => format!("`limits: {{ max_in_flight_per_endpoint: {workers} }}` in the cluster"),
-        false => format!("`max_in_flight: {workers}` on an inbound route"),
+        true => "`max_in_flight_per_endpoint` in the cluster's `limits`",
+        false => "`max_in_flight` on an inbound route",
     };
     format!(
-        "If the service has a fixed number of workers, set {setting} to keep its queue short. Each endpoint seems to work on \
-         about {} at a time, but use the real number if you know it. Do not limit an asynchronous service that only waits \
-         for a slow dependency, because that would refuse requests which it can serve.",
-        counted(workers.into(), "request"),
+        "If each endpoint has a fixed number of workers, set {setting} to that number to keep its queue short. Do not limit \
+         an asynchronous service that only waits for a slow dependency, because that would refuse requests which it can serve."
     )
 }
 

@@ -34,7 +34,7 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
         found => (found, None),
     };
     // What happens now comes before what may still be so.
-    let finding = breaker
+    let mut finding = breaker
         .or_else(|| silence::judge(cluster, routes))
         .or(down)
         .or_else(|| {
@@ -44,6 +44,12 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
         .or_else(|| queued(cluster))
         .or(unconfirmed)
         .or(idle_breaker)?;
+    if let Some(breaker) = routes.iter().find_map(|route| route.observing_breaker.as_ref()) {
+        finding.does = format!(
+            "{} Circuit breaker {breaker} is open, but rejects nothing without `circuit_breaker: {{ mode: enforce }}`.",
+            finding.does
+        );
+    }
     Some(with_damage(finding, format!("service/{name}"), routes).command(&["status", name]))
 }
 
@@ -270,11 +276,7 @@ fn advice_against(kind: FailureKind<'_>, name: &str) -> String {
     };
     let slow = |limit: &str| format!("Find out why {name} is slow, or raise {limit}.");
     match (reason, reason.fault()) {
-        (Reason::QueueTimeout, _) => format!(
-            "Add endpoints, or raise the concurrency limit if {name} can handle more load. If the requests come in bursts and \
-             their clients can wait, raise `limits.queue_timeout` instead."
-        ),
-        (Reason::Overflow | Reason::QueueFull, _) => {
+        (Reason::Overflow | Reason::QueueFull | Reason::QueueTimeout, _) => {
             format!("Add endpoints, or raise the concurrency limit if {name} can handle more load.")
         }
         (Reason::FaultInjected, _) => "Remove `fault` from the route when the test is over.".to_owned(),

@@ -9,8 +9,11 @@ use bellwether_consistency::group::{
 };
 use bellwether_core::Moment;
 use bellwether_core::arbiter::{Ground, Opinion, OpinionSource};
+use bellwether_core::balance::BalancePolicy;
 use bellwether_core::breaker::BreakerState;
-use bellwether_core::status::{Finding, PRESENT, endpoints_disagree, suspect_lost_data};
+use bellwether_core::status::{
+    EndpointAttempts, Finding, PRESENT, endpoints_disagree, endpoints_fail, suspect_lost_data,
+};
 
 use super::board::{BoardState, EndpointTrouble};
 use crate::agenda::Agenda;
@@ -135,6 +138,36 @@ pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) ->
 pub(super) fn disagreements(agenda: &Agenda, now: Moment) -> impl Iterator<Item = Finding> {
     let clusters = agenda.clusters();
     clusters.filter_map(move |cluster| Some(endpoints_disagree(&cluster.name, &cluster.disagreement(now)?)))
+}
+
+/// Reports the endpoints that fail some of their requests. If users notice that, the problem of their service names them instead.
+pub(super) fn add_failing_endpoints(findings: &mut Vec<Finding>, agenda: &Agenda, now: Moment) {
+    for cluster in agenda.clusters() {
+        let Some(settings) = &cluster.settings.outlier else {
+            continue;
+        };
+        let usable = cluster.endpoints.iter().filter(|endpoint| endpoint.is_usable());
+        let attempts = usable.filter_map(|endpoint| {
+            let stats = endpoint.stats.as_ref()?;
+            Some(EndpointAttempts {
+                address: &endpoint.label,
+                counts: stats.counts(now),
+                still_fails: stats.has_record(settings, now),
+            })
+        });
+        let is_avoided = cluster.balancer.policy() == BalancePolicy::PeakEwma;
+        let Some(mut finding) = endpoints_fail(&cluster.name, &attempts.collect::<Vec<_>>(), is_avoided)
+        else {
+            continue;
+        };
+        let service = format!("service/{}", cluster.name);
+        if let Some(noticed) = findings.iter_mut().find(|noticed| noticed.id == service) {
+            noticed.why = format!("{} {}", noticed.why, finding.why);
+            noticed.you.clone_from(&finding.you);
+        }
+        finding.explained_by.push(service);
+        findings.push(finding);
+    }
 }
 
 /// Points out the stores that may have lost their data, in the findings about clusters whose writes are copied.

@@ -82,8 +82,9 @@ impl Hangs {
             given_up,
             ..Activity::default()
         };
-        // Requests that overload protection holds back would otherwise be waiting at the endpoints.
-        let held = u64::from(cluster.state.overload.queue.waiting());
+        // Requests that overload protection or the cache holds back would otherwise be waiting at the endpoints.
+        let held =
+            u64::from(cluster.state.overload.queue.waiting()) + u64::from(cluster.state.awaiting_fetch());
         all.waiting = held;
         for endpoint in &cluster.endpoints {
             let (load, metrics) = (&endpoint.state.load, &endpoint.metrics);

@@ -22,6 +22,9 @@ pub(super) fn findings(agenda: &Agenda, hangs: &Hangs, now: Moment) -> impl Iter
             count += hanging;
             places.extend((hanging > 0).then_some(&*endpoint.label));
         }
+        if count > 0 {
+            count += cluster.state.awaiting_fetch();
+        }
         // A single request may simply be a heavy one, such as a report or a long answer of a language model.
         if count == 1 && !hangs.was_given_up(cluster) {
             (count, places) = (0, Vec::new());

@@ -72,6 +72,7 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     facts.clusters = clusters::gather(&agenda, state, &usage);
     let mut findings = sources::beside(judge(&facts), &agenda, now);
     findings.extend(clusters::disagreements(&agenda, now));
+    clusters::add_failing_endpoints(&mut findings, &agenda, now);
     clusters::advise_on_stores(&mut findings, &agenda, now);
     findings.extend(members::findings(&agenda, state));
     findings.extend(routes::untrusted_proxies(&agenda, now));

@@ -36,9 +36,11 @@ pub(super) fn gather(
             facts.notices.push(rejected_by(route, counts));
         }
         let is_in_use = counts.requests > 0 || !uncalled.contains(&*route.name);
+        // Only its failed requests show whether a route with a cache needs its cluster.
+        let may_be_cached = counts.requests > 0 && route.cache().is_some();
         for id in route.action.clusters() {
             if let Some(usage) = usage.get_mut(&(id.0 as usize)) {
-                usage.is_needed |= is_in_use && cover(route).is_none();
+                usage.is_needed |= is_in_use && cover(route).is_none() && !may_be_cached;
                 usage.requests += u64::from(counts.requests);
             }
         }
@@ -208,6 +210,9 @@ fn route_facts(
         cluster,
         has_fallback: has_fallback(route),
         breaker,
+        observing_breaker: (route.breakers.iter())
+            .find(|active| !active.settings.mode.enforces() && active.breaker.state().is_outage())
+            .map(|active| active.name.to_string()),
         ..failures(&route.metrics.recent, counts)
     }
 }

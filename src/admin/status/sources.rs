@@ -35,11 +35,8 @@ pub(super) fn beside(mut found: Vec<Finding>, agenda: &Agenda, now: Moment) -> V
             .iter()
             .filter(|(other, _)| other.name == cluster.name)
             .map(|(_, level)| *level);
-        if levels.clone().any(|level| level < ConsistencyLevel::Leader) {
+        if levels.any(|level| level < ConsistencyLevel::Leader) {
             found.extend(cluster.feedback_finding());
-        }
-        if levels.any(|level| level == ConsistencyLevel::ReadYourWrites) {
-            found.extend(cluster.asynchronous_finding());
         }
         if let Some(queue) = cluster
             .leadership

@@ -56,7 +56,7 @@ async fn follow(state: &MeshState, api: &KubernetesApi) {
         return;
     }
     let name = std::env::var("BELLWETHER_POD").or_else(|_unset| std::env::var("HOSTNAME"));
-    for attempt in 1.. {
+    for attempt in 1..=u32::MAX {
         let found = match &name {
             Ok(name) if !name.is_empty() => Pod::named(api, name).await,
             Ok(_) | Err(_) => Err("BELLWETHER_POD does not have its name".to_owned()),

@@ -15,10 +15,13 @@ use crate::memory::Charge;
 
 /// If this many nodes in a row are popular, the next one goes all the same, so that no request searches for long.
 const PATIENCE: usize = 1024;
+/// Size above which a body may not fit into the buffers of a socket.
+const LARGE: u64 = 16 * 1024;
 
 impl Store {
     /// Charges for an allocation, and evicts as much as that takes.
     pub(crate) fn charge(&self, bytes: u64, limit: u64) -> Result<Charge, NotStored> {
+        let limit = limit.min(self.ceiling.get());
         if bytes > limit {
             return Err(NotStored::NoRoom);
         }
@@ -29,11 +32,17 @@ impl Store {
             if let Some(charge) = self.memory.try_charge(bytes, limit) {
                 return Ok(charge);
             }
-            if allowance == 0 {
+            // Stalled downloads keep their memory, so further large bodies would displace everything else.
+            if allowance == 0 || (bytes > LARGE && self.evicted.used() > limit / 4) {
                 return Err(NotStored::NoRoom);
             }
             allowance = allowance.saturating_sub(self.evict().ok_or(NotStored::NoRoom)?);
         }
+    }
+
+    /// Keeps new responses from growing the cache beyond this size, even if its configured size is larger.
+    pub fn set_ceiling(&self, bytes: u64) {
+        self.ceiling.set(bytes);
     }
 
     /// Evicts until the cache fits a smaller limit, as far as its memory is not in use.

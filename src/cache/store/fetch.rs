@@ -6,82 +6,88 @@
 //!               │    └────▶ Unshared    requests no longer wait, until one of their responses can be shared
 //! ```
 //!
-//! A fetch that ends without a response leaves the lane as it has found it.
+//! A fetch that ends without a response leaves the lane as it has found it. When one is overdue, the next request takes the lane
+//! over, and the requests that wait get whichever response comes first.
 //!
 //! Invariant: no request waits for a fetch that has ended, because dropping its [`Ticket`] wakes them.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
+use bellwether_core::Moment;
 use bellwether_telemetry::NotStored;
 use tokio::sync::watch;
 
+use super::flight::{Flight, Hang, Progress, Trial};
 use super::{Node, Store};
+use crate::audience::Audience;
 use crate::entry::Entry;
-use crate::freshness::Failure;
 use crate::key::{END, Key, KeyBytes};
-use crate::request::Audience;
 use crate::vary::Selecting;
 
 /// The fetches of one audience for one key.
 pub(super) enum Lane {
     Untried,
     Open,
-    /// The flag is true if no response has shown yet that the URL can be shared.
-    Fetching(Flight, bool),
+    Fetching(Box<Flight>),
+    /// A fetch was given up as overdue. The next request leads one, even if responses are not shared.
+    Hung(Box<Hang>),
     Unshared,
 }
 
 impl Lane {
     /// Keeps further requests from waiting for a response that may be outdated.
     pub(super) fn abandon_fetch(&mut self) {
-        if let Self::Fetching(_, is_trial) = *self {
-            *self = Self::before_fetch(is_trial);
+        if let Self::Fetching(flight) = self {
+            *self = Self::before_fetch(flight.is_trial);
         }
     }
 
     const fn before_fetch(is_trial: bool) -> Self {
         if is_trial { Self::Untried } else { Self::Open }
     }
-}
 
-/// What a running fetch has come to.
-#[derive(Debug, Clone)]
-pub enum Progress {
-    Running,
-    /// The response, whose body may still be arriving.
-    Shared(Arc<Entry>),
-    Unshared,
-    Failed(Failure),
-    /// It has ended for a reason that concerns only its own request.
-    Abandoned,
-}
-
-/// A fetch for which other requests can wait.
-#[derive(Debug, Clone)]
-pub struct Flight(watch::Receiver<Progress>);
-
-impl Flight {
-    /// Waits until it is no longer [`Progress::Running`].
-    pub async fn outcome(mut self) -> Progress {
-        let outcome = self
-            .0
-            .wait_for(|progress| !matches!(progress, Progress::Running))
-            .await;
-        outcome.map_or(Progress::Abandoned, |progress| progress.clone())
+    /// Decides what a request does, and gives it the lane if it leads.
+    fn enter(&mut self, intent: &Intent<'_>) -> Part {
+        let own = || Hang {
+            since: intent.now,
+            tried: Arc::default(),
+        };
+        let history = match &*self {
+            Self::Hung(hang) => Hang::clone(hang),
+            Self::Fetching(flight) if flight.is_overdue(intent.patience, intent.now) => {
+                flight.history.clone()
+            }
+            Self::Fetching(flight) if !intent.unsuitable.is_some_and(|known| known.is(flight)) => {
+                return match intent.may_wait {
+                    true => Part::Wait(Flight::clone(flight)),
+                    false => Part::Alone(own()),
+                };
+            }
+            Self::Unshared => return Part::Alone(own()),
+            Self::Untried if intent.leading == Leading::IfKnownCacheable => return Part::Alone(own()),
+            _ if intent.leading == Leading::Never => return Part::Alone(own()),
+            Self::Untried | Self::Open | Self::Fetching(_) => own(),
+        };
+        // A response that the service has vouched for counts for all audiences that may get it.
+        let least = intent.audience.max(Audience::Unfamiliar);
+        let flight = Flight {
+            progress: watch::Sender::new(Progress::Running),
+            began: intent.now,
+            is_trial: matches!(self, Self::Untried)
+                && intent.found.is_none_or(|entry| entry.terms.audience < least),
+            history,
+        };
+        *self = Self::Fetching(Box::new(flight.clone()));
+        Part::Lead(flight)
     }
 }
 
-/// A fetch for a URL that has not had a shareable response yet. It may be a slow page, but also a long poll.
-#[derive(Debug)]
-pub struct Trial(watch::Sender<Progress>);
-
-impl Trial {
-    #[must_use]
-    pub fn has_waiters(&self) -> bool {
-        // One receiver belongs to the lane.
-        self.0.receiver_count() > 1
-    }
+enum Part {
+    Wait(Flight),
+    Lead(Flight),
+    Alone(Hang),
 }
 
 /// What a request that has found no usable response is prepared to do.
@@ -91,14 +97,19 @@ pub struct Intent<'a> {
     /// What [`Store::find`] has returned to it.
     pub found: Option<&'a Arc<Entry>>,
     pub may_wait: bool,
+    /// A fetch whose response it cannot use, so that it wants the next one.
+    pub unsuitable: Option<&'a Flight>,
     pub leading: Leading,
+    /// The time after which it takes over from a running fetch.
+    pub patience: Duration,
+    pub now: Moment,
 }
 
 /// When a request fetches a response for which others may wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Leading {
     Always,
-    /// It would have to give up its conditions or its range, which is wasted on a response that cannot be stored.
+    /// It would have to give up its conditions, which is wasted on a response that cannot be stored.
     IfKnownCacheable,
     Never,
 }
@@ -113,6 +124,17 @@ pub enum Turn {
     NoRoom,
 }
 
+impl Turn {
+    /// Since when fetches have been under way without a response.
+    #[must_use]
+    pub const fn unanswered_since(&self) -> Option<Moment> {
+        match self {
+            Self::Wait(Flight { history, .. }) | Self::Fetch(Ticket { history, .. }) => Some(history.since),
+            Self::LookAgain | Self::NoRoom => None,
+        }
+    }
+}
+
 /// The right to store the response to one request.
 #[derive(Debug)]
 pub struct Ticket {
@@ -124,8 +146,8 @@ pub struct Ticket {
     audience: Audience,
     limit: u64,
     /// Set while other requests may wait for it.
-    progress: Option<watch::Sender<Progress>>,
-    is_trial: bool,
+    flight: Option<Flight>,
+    history: Hang,
 }
 
 impl Store {
@@ -144,43 +166,29 @@ impl Store {
         let Some((generation, variant)) = base else {
             return Turn::NoRoom;
         };
-        let (mut progress, mut is_trial) = (None, false);
-        let instead = self.with_node(key, variant.as_ref().unwrap_or(&key.bytes), limit, |node| {
+        let part = self.with_node(key, variant.as_ref().unwrap_or(&key.bytes), limit, |node| {
             // The second case is a response with `Vary` that was stored between the two locks.
-            if node.entry.as_ref().map(Arc::as_ptr) != intent.found.map(Arc::as_ptr) || node.vary.is_some() {
-                return Some(Turn::LookAgain);
-            }
-            let lane = &mut node.lanes[intent.audience as usize];
-            match lane {
-                Lane::Fetching(flight, _) if intent.may_wait => return Some(Turn::Wait(flight.clone())),
-                Lane::Untried if intent.leading == Leading::IfKnownCacheable => {}
-                _ if intent.leading == Leading::Never => {}
-                Lane::Fetching(..) | Lane::Unshared => {}
-                Lane::Untried | Lane::Open => {
-                    let (sender, receiver) = watch::channel(Progress::Running);
-                    // A public response counts for both audiences.
-                    is_trial = matches!(lane, Lane::Untried)
-                        && !intent.found.is_some_and(|entry| entry.terms.is_public);
-                    *lane = Lane::Fetching(Flight(receiver), is_trial);
-                    progress = Some(sender);
-                }
-            }
-            None
+            let has_changed =
+                node.entry.as_ref().map(Arc::as_ptr) != intent.found.map(Arc::as_ptr) || node.vary.is_some();
+            (!has_changed).then(|| node.lanes[intent.audience as usize].enter(intent))
         });
-        match instead {
-            None => Turn::NoRoom,
-            Some(Some(turn)) => turn,
-            Some(None) => Turn::Fetch(Ticket {
-                store: Arc::clone(self),
-                key: Box::new(key.clone()),
-                variant: variant.map(|variant| variant.as_slice().into()),
-                generation,
-                audience: intent.audience,
-                limit,
-                progress,
-                is_trial,
-            }),
-        }
+        let (history, flight) = match part {
+            None => return Turn::NoRoom,
+            Some(None) => return Turn::LookAgain,
+            Some(Some(Part::Wait(flight))) => return Turn::Wait(flight),
+            Some(Some(Part::Lead(flight))) => (flight.history.clone(), Some(flight)),
+            Some(Some(Part::Alone(history))) => (history, None),
+        };
+        Turn::Fetch(Ticket {
+            store: Arc::clone(self),
+            key: Box::new(key.clone()),
+            variant: variant.map(|variant| variant.as_slice().into()),
+            generation,
+            audience: intent.audience,
+            limit,
+            flight,
+            history,
+        })
     }
 
     /// Calls `visit` with a node of this URL, which is created if need be. None if there is no room for it.
@@ -213,17 +221,19 @@ impl Ticket {
     /// True if other requests may be waiting for this one.
     #[must_use]
     pub const fn leads(&self) -> bool {
-        self.progress.is_some()
+        self.flight.is_some()
     }
 
     /// None unless it leads, and nothing shows yet that its response can be shared.
     #[must_use]
     pub fn trial(&self) -> Option<Trial> {
-        self.progress
-            .as_ref()
-            .filter(|_| self.is_trial)
-            .cloned()
-            .map(Trial)
+        let flight = self.flight.as_ref().filter(|flight| flight.is_trial)?;
+        Some(Trial(flight.progress.clone()))
+    }
+
+    #[must_use]
+    pub const fn history(&self) -> &Hang {
+        &self.history
     }
 
     /// Lets the waiting requests, and those that come later, read a response whose body is still arriving.
@@ -231,8 +241,8 @@ impl Ticket {
         if self.leads() && self.variant.is_none() && entry.terms.vary.is_some() {
             self.move_to_variant(entry);
         }
-        if let Some(progress) = &self.progress {
-            progress.send_replace(Progress::Shared(Arc::clone(entry)));
+        if let Some(flight) = &self.flight {
+            flight.progress.send_replace(Progress::Shared(Arc::clone(entry)));
         }
     }
 
@@ -249,6 +259,11 @@ impl Ticket {
         };
         base.vary.clone_from(&entry.terms.vary);
         let own = std::mem::replace(&mut base.lanes[self.audience as usize], Lane::Open);
+        // The lane may belong to a later fetch by now, which could be for another variant.
+        let own = match (own, &self.flight) {
+            (Lane::Fetching(flight), Some(own)) if flight.is(own) => Lane::Fetching(flight),
+            _ => Lane::Open,
+        };
         shard.set_entry(&self.key.bytes, None);
         let node = shard
             .nodes
@@ -279,6 +294,21 @@ impl Ticket {
     /// Ends the waiting, and keeps later requests from waiting. The ticket can still store a response.
     pub fn stop_coalescing(&mut self) {
         self.settle(Some(Lane::Unshared), Progress::Unshared);
+    }
+
+    /// Ends a fetch that is overdue. Unless another response has replaced the `stored` one meanwhile, the next request learns of the hang.
+    pub fn give_up(&mut self, stored: &Arc<Entry>) {
+        let shard = self.store.shard(&self.key).lock();
+        let present = shard
+            .nodes
+            .get(self.lane_key())
+            .and_then(|node| node.entry.as_ref());
+        let is_unchanged = present.is_some_and(|present| Arc::ptr_eq(present, stored));
+        drop(shard);
+        self.settle(
+            is_unchanged.then(|| Lane::Hung(Box::new(self.history.clone()))),
+            Progress::Abandoned,
+        );
     }
 
     /// Notes that a whole response could be stored, so that the next request fetches one even if it wants less.
@@ -345,8 +375,14 @@ impl Ticket {
         };
         node.uses = node.uses.max(1);
         let own = &mut node.lanes[self.audience as usize];
-        if !matches!(own, Lane::Fetching(..)) {
-            *own = lane;
+        match own {
+            // A slow page arrives after another request has taken over.
+            Lane::Fetching(flight) if flight.follows_hang() && matches!(lane, Lane::Open) => {
+                flight.progress.send_replace(Progress::Shared(Arc::clone(entry)));
+                *own = lane;
+            }
+            Lane::Fetching(_) => {}
+            _ => *own = lane,
         }
         // Responses can overtake each other.
         if (node.entry.as_ref()).is_none_or(|present| present.terms.requested <= entry.terms.requested) {
@@ -361,27 +397,29 @@ impl Ticket {
 
     /// Moves the lane on, unless another fetch has it by now, and then wakes the waiting requests.
     fn settle(&mut self, next: Option<Lane>, outcome: Progress) {
-        let progress = self.progress.take();
-        if progress.is_none() && next.is_none() {
+        let own = self.flight.take();
+        if own.is_none() && next.is_none() {
             return;
         }
-        let own = progress.as_ref().map(watch::Sender::subscribe);
         let mut shard = self.store.shard(&self.key).lock();
         if let Some(node) = shard.nodes.get_mut(self.lane_key()) {
             let lane = &mut node.lanes[self.audience as usize];
             match (&*lane, next) {
-                (Lane::Fetching(Flight(flight), is_trial), next) => {
-                    if own.is_some_and(|own| own.same_channel(flight)) {
-                        *lane = next.unwrap_or(Lane::before_fetch(*is_trial));
-                    }
+                (Lane::Fetching(flight), next) if own.as_ref().is_some_and(|own| own.is(flight)) => {
+                    *lane = next.unwrap_or(Lane::before_fetch(flight.is_trial));
                 }
+                // A response of any kind ends a hang, also where responses are kept only for errors.
+                (Lane::Fetching(flight), Some(Lane::Unshared)) if flight.follows_hang() => {
+                    flight.progress.send_replace(Progress::Unshared);
+                    *lane = Lane::Unshared;
+                }
+                (Lane::Fetching(_), _) | (_, None) => {}
                 (_, Some(next)) => *lane = next,
-                (_, None) => {}
             }
         }
         drop(shard);
-        if let Some(progress) = progress {
-            progress.send_replace(outcome);
+        if let Some(own) = own {
+            own.progress.send_replace(outcome);
         }
     }
 }

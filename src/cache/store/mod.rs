@@ -10,6 +10,7 @@
 
 mod eviction;
 mod fetch;
+mod flight;
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -20,10 +21,11 @@ use bellwether_telemetry::{CacheUsage, NotStored};
 use parking_lot::Mutex;
 
 use self::fetch::Lane;
-pub use self::fetch::{Flight, Intent, Leading, Progress, Ticket, Trial, Turn};
+pub use self::fetch::{Intent, Leading, Ticket, Turn};
+pub use self::flight::{Flight, Hang, Progress, Trial, Tried};
 use crate::entry::Entry;
 use crate::key::{END, Key, KeyBytes, KeyParts};
-use crate::memory::{Charge, Memory, with_overhead};
+use crate::memory::{Ceiling, Charge, Memory, with_overhead};
 use crate::vary::{Selecting, Vary};
 
 const SHARDS: usize = 32;
@@ -35,6 +37,9 @@ const MAX_USES: u8 = 3;
 pub struct Store {
     shards: [Mutex<Shard>; SHARDS],
     memory: Memory,
+    /// The part of that in bodies which have been evicted, but which slow clients are still reading.
+    pub(crate) evicted: Memory,
+    ceiling: Ceiling,
     /// Lets the writes of a proxy without a cache skip the invalidation.
     is_used: AtomicBool,
     /// The shard in which eviction is at present.
@@ -56,7 +61,7 @@ struct Node {
     entry: Option<Arc<Entry>>,
     vary: Option<Arc<Vary>>,
     /// The fetches for each audience.
-    lanes: [Lane; 2],
+    lanes: [Lane; 3],
     /// Each running fetch holds a reference, which protects the node from eviction. An invalidation replaces it.
     generation: Arc<()>,
     uses: u8,
@@ -68,7 +73,7 @@ impl Node {
         Self {
             entry: None,
             vary: None,
-            lanes: [Lane::Untried, Lane::Untried],
+            lanes: [Lane::Untried, Lane::Untried, Lane::Untried],
             generation: Arc::default(),
             uses: 0,
             charge,
@@ -171,6 +176,12 @@ impl Store {
             drop(shard);
         }
         purged
+    }
+
+    /// Bytes in use. Unlike [`Self::usage`], this takes no lock.
+    #[must_use]
+    pub fn bytes(&self) -> u64 {
+        self.memory.used()
     }
 
     #[must_use]

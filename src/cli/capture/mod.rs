@@ -80,7 +80,6 @@ struct InstallArgs {
 struct CommaList<T>(Vec<T>);
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &CaptureArgs) -> ExitCode {
     let (verb, done) = match &args.action {
         CaptureAction::Install(args) => match args.rules().and_then(refuse_host) {

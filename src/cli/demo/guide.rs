@@ -99,6 +99,17 @@ freezes and cuts off its leader. You can also watch on the status page: http://{
             ],
         );
         text += &section(
+            "The circuit breaker, which fails fast because its route has `mode: enforce`:",
+            &[
+                (format!("http://{app}/fail/all"), "every instance fails"),
+                (
+                    format!("--rate 5/s 'http://{proxy}/?[1-20]'"),
+                    "it opens after two seconds",
+                ),
+                (format!("http://{app}/fail/none"), "the next probe closes it"),
+            ],
+        );
+        text += &section(
             "The ledger:",
             &[
                 (

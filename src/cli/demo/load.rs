@@ -138,7 +138,7 @@ impl DemoClients {
         pace.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut open = self.open.subscribe();
         let mut clients = JoinSet::new();
-        for number in 1_u64.. {
+        for number in 1..=u64::MAX {
             // The sender belongs to this load, so it exists.
             drop(open.wait_for(|is_open| *is_open).await);
             pace.tick().await;

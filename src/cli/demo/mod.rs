@@ -90,7 +90,6 @@ struct Services {
 }
 
 /// Runs the command.
-#[must_use]
 pub(crate) fn run(args: &DemoArgs) -> ExitCode {
     let began = Instant::now();
     let given = match run::Given::receive() {
@@ -226,6 +225,7 @@ routes:
     cache: {{ ttl: 1s, stale_if_error: 1h }}
   - name: hello
     cluster: app
+    circuit_breaker: {{ mode: enforce }}
 clusters:
   ledger:
     endpoints: [{ledger}]

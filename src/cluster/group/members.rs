@@ -193,7 +193,13 @@ impl Cluster {
         };
         let (group, settings) = (&leadership.group, &leadership.settings);
         let ids = self.endpoints.iter().map(|endpoint| endpoint.state.id);
-        group.queue_effects(match leadership.sources.database() {
+        let database = leadership.sources.database();
+        let addresses = self.endpoints.iter().map(|endpoint| match database {
+            Some(database) => Location::of(self, endpoint, database).to_string().into(),
+            None => endpoint.address.to_string().into(),
+        });
+        group.set_addresses(ids.clone().zip(addresses).collect());
+        group.queue_effects(match database {
             Some(database) => {
                 let locations =
                     (self.endpoints.iter()).map(|endpoint| Location::of(self, endpoint, database));

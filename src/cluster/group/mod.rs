@@ -20,6 +20,7 @@ pub mod placement;
 pub mod presets;
 pub mod question;
 pub mod queue;
+pub mod recollection;
 pub mod record;
 pub mod refusals;
 pub mod registry;

@@ -26,6 +26,7 @@ const PINNED_FOR: Duration = Duration::from_secs(bellwether_message::session::MA
 
 /// Part of a session about one group.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Seen {
     group: GroupId,
     /// Number under which this proxy remembers the session.
@@ -37,6 +38,8 @@ pub struct Seen {
     is_unknown: bool,
     /// This request has pinned it.
     is_newly_pinned: bool,
+    /// Its need is the position of a barrier.
+    has_passed: bool,
 }
 
 /// Data that a read of the session has to see.
@@ -83,6 +86,7 @@ impl Seen {
             has_news: false,
             is_unknown: false,
             is_newly_pinned: false,
+            has_passed: false,
         }
     }
 
@@ -153,6 +157,14 @@ impl Seen {
         }
     }
 
+    /// Notes that the session may have written through another cluster of the same members, whose token is a different one.
+    pub fn doubt_token(&mut self, leadership: &Leadership) {
+        self.need = match leadership.reports_positions() && self.need != Needed::Leader {
+            true => Needed::Barrier,
+            false => Needed::Leader,
+        };
+    }
+
     /// True if nothing was known of the session when the request came.
     pub const fn is_unknown(&self) -> bool {
         self.is_unknown
@@ -166,8 +178,14 @@ impl Seen {
     /// Takes the barrier for this read.
     pub fn pass(&mut self, barrier: Barrier) {
         if let Barrier::Position(lineage, position) = barrier {
+            self.has_passed |= self.needs_barrier();
             self.need = Needed::Position(lineage, position);
         }
+    }
+
+    /// True if it is unknown, and nothing suggests that it has written.
+    pub fn is_stranger(&self) -> bool {
+        self.is_unknown && (self.needs_barrier() || self.has_passed)
     }
 
     /// True if it was pinned before this request. A new token must then expire with the old one, or the pin would never end.

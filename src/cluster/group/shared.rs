@@ -23,6 +23,7 @@ use tokio::sync::{Notify, watch};
 use super::copies::Copies;
 use super::database::Location;
 use super::fronts::{Databases, Fronts};
+use super::recollection::{Recollection, Standings};
 use super::{elected, queue, sessions};
 use bellwether_net::wheel::Wheel;
 
@@ -79,6 +80,7 @@ impl Group {
             core: GroupState::new(0, now),
             fronts: Arc::default(),
             databases: Databases::default(),
+            recollection: Recollection::default(),
             generation: 0,
             members: Vec::new(),
         };
@@ -156,6 +158,31 @@ impl Group {
                 _ = changes.changed() => {}
                 () = wheel.sleep_until(until) => {}
             }
+        }
+    }
+
+    /// Extends the position of a member by the commits that it shows to clients, but has not passed to its replicas yet.
+    pub fn with_commits(
+        &self,
+        member: Member,
+        (lineage, position): (Lineage, Position),
+    ) -> (Lineage, Position) {
+        let committed = self
+            .state
+            .lock()
+            .members
+            .get(member.index())
+            .and_then(|known| known.committed);
+        match (position, committed) {
+            (Position::U64(flushed), Some(committed)) => (lineage, Position::U64(flushed.max(committed))),
+            (position, _) => (lineage, position),
+        }
+    }
+
+    /// Sets the position for [`with_commits`](Self::with_commits). This has to precede the report that it belongs to.
+    pub fn set_committed(&self, member: Member, committed: Option<u64>) {
+        if let Some(known) = self.state.lock().members.get_mut(member.index()) {
+            known.committed = committed;
         }
     }
 
@@ -387,6 +414,9 @@ impl Group {
         // Requests may wait for this answer, even if it changes nothing.
         let is_news = matches!(event, GroupEvent::Observed(_));
         let mut state = self.state.lock();
+        if is_news || matches!(event, GroupEvent::ConnectFailed(..)) {
+            state.recall(now);
+        }
         let effects = state.core.step(settings, event, now);
         self.publish(&state, is_news);
         effects
@@ -447,6 +477,27 @@ impl Group {
     pub fn restore(&self, durable: Durable, now: Moment) {
         // The settings do not matter yet: there are no members.
         self.step(&GroupSettings::default(), GroupEvent::Restored(durable), now);
+    }
+
+    /// Sets the address of the server behind each endpoint, under which its standing is saved.
+    pub(super) fn set_addresses(&self, addresses: Vec<(u64, Arc<str>)>) {
+        self.state.lock().recollection.addresses = addresses;
+    }
+
+    /// What the next process should know about the members.
+    pub fn standings(&self) -> Standings {
+        let state = self.state.lock();
+        state.recollection.standings(&state.core, &state.fronts)
+    }
+
+    /// Takes the [`standings`](Self::standings) of another process, which count from the first report on.
+    pub fn restore_standings(&self, standings: Standings) {
+        self.state.lock().recollection.pending = standings;
+    }
+
+    /// Applies the restored standings. For databases, call it once it is known which addresses belong to the same server.
+    pub fn recall(&self, now: Moment) {
+        self.state.lock().recall(now);
     }
 
     /// State that has to survive the process.
@@ -526,6 +577,7 @@ pub(super) struct MemberFacts {
     pub(super) silent_from: Moment,
     pub(super) delay: Duration,
     pub(super) condition: MemberCondition,
+    committed: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -533,12 +585,17 @@ struct GroupKnowledge {
     core: GroupState,
     fronts: Arc<Fronts>,
     databases: Databases,
+    recollection: Recollection,
     generation: u32,
     /// Facts without those that follow from reports.
     members: Vec<MemberFacts>,
 }
 
 impl GroupKnowledge {
+    fn recall(&mut self, now: Moment) {
+        self.recollection.recall(&mut self.core, &self.fronts, now);
+    }
+
     fn facts(&self) -> Box<[MemberFacts]> {
         let each = self.members.iter().enumerate().map(|(place, facts)| {
             let own = self.core.said(member(place)).iter().filter(|said| said.is_own());

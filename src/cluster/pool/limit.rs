@@ -189,7 +189,7 @@ impl Pool {
         OpenConnection::open(&self.endpoint, cluster, self.owner.worker)
     }
 
-    /// Waits for a free connection, or for the right to open one. None after `queue_timeout`, and at once if the connections carry
+    /// Waits for a free connection, or for the right to open one. None after a short wait, and at once if the connections carry
     /// fewer exchanges than were expected: then the request has to go back to the queue.
     pub(super) async fn room(self: &Rc<Self>, cluster: &Cluster, freshness: Freshness) -> Option<Room> {
         if let Some(guard) = self.try_reserve(cluster) {
@@ -210,10 +210,10 @@ impl Pool {
         }
     }
 
-    /// Completes after `queue_timeout`. The default lasts while the only usable endpoint pauses: its silent connections may have room.
+    /// Completes after the short wait. The default lasts while the only usable endpoint pauses: its silent connections may have room.
     async fn give_up(&self, cluster: &Cluster) {
         let wheel = &self.owner.tools.wheel;
-        let mut deadline = wheel.now().plus(cluster.settings.queue_timeout);
+        let mut deadline = wheel.now().plus(cluster.settings.short_wait());
         if cluster.settings.written.has(Key::QueueTimeout) {
             return wheel.sleep_until(deadline).await;
         }

@@ -3,7 +3,6 @@
 //! No commit waits for its position. The next regular answer of the primary gives an upper bound.
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 
 use bellwether_consistency::group::{Coverage, Lineage, Position};
 use bellwether_core::Moment;
@@ -83,13 +82,5 @@ impl Cluster {
             known.push_front(last);
             known.truncate(LINEAGES);
         }
-    }
-
-    /// Takes note of a commit that need not be flushed, before its client learns of it.
-    pub fn committed_asynchronously(&self) {
-        self.state
-            .postgres
-            .asynchronous_commits
-            .fetch_add(1, Ordering::Release);
     }
 }

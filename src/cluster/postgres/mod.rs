@@ -9,7 +9,6 @@ mod sessions;
 mod troubles;
 
 use std::any::Any;
-use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -42,7 +41,6 @@ pub(crate) struct Shared {
     roles: roles::Roles,
     positions: positions::Positions,
     last_positions: commits::LastPositions,
-    asynchronous_commits: AtomicU64,
     verifiers: tokio::sync::Mutex<Option<Arc<VerifierSource>>>,
     /// The endpoint that was last asked whether it stops, the time up to which its answer holds, and that answer.
     stopping: tokio::sync::Mutex<(u64, Moment, bool)>,

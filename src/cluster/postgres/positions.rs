@@ -6,7 +6,6 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -269,13 +268,8 @@ impl Asker {
         timer: &Timer,
     ) -> Option<u64> {
         let now = timer.wheel().recent();
-        let asynchronous = cluster
-            .state
-            .postgres
-            .asynchronous_commits
-            .load(Ordering::Acquire);
         let ask = async |connection: &mut PostgresConnection| match self.0.is_primary {
-            true => connection.committed(asynchronous, now).await,
+            true => connection.committed().await,
             false => connection.replayed().await,
         };
         if let Some(connection) = kept

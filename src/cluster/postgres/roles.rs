@@ -6,7 +6,6 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use bellwether_core::Moment;
-use bellwether_postgres::Recall;
 use bellwether_postgres::password::{Keys, Salt};
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -60,8 +59,6 @@ pub struct SharedRole {
     habit: Mutex<Habit>,
     has_new_password: AtomicBool,
     next_password_test: Mutex<Moment>,
-    /// One for each [`Recall`].
-    recalls: [AtomicBool; 2],
 }
 
 /// How the last sessions of a role have lived.
@@ -121,18 +118,6 @@ impl SharedRole {
             *next = now.plus(PASSWORD_TEST);
         }
         is_due
-    }
-
-    /// Where its sessions have asked for an ID that an earlier transaction has drawn.
-    pub fn recalls(&self) -> Option<Recall> {
-        [Recall::Unusual, Recall::Usual]
-            .into_iter()
-            .find(|recall| self.recalls[*recall as usize].load(Ordering::Relaxed))
-    }
-
-    /// Takes note of that.
-    pub fn note_recall(&self, recall: Recall) {
-        self.recalls[recall as usize].store(true, Ordering::Relaxed);
     }
 
     /// What to expect of a new session.

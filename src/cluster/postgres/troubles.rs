@@ -1,7 +1,6 @@
 //! Problems that sessions have met, for the log and for `status`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bellwether_core::status::{Finding, PostgresTrouble};
@@ -19,9 +18,6 @@ pub(super) struct Troubles {
     met: Mutex<BTreeMap<(PostgresTrouble, String), (Finding, Instant)>>,
     /// IDs of the replicas that cancel long reads.
     without_feedback: Mutex<BTreeSet<u64>>,
-    /// A setting of the primary or of a role tells every proxy of asynchronous commits.
-    expects_asynchronous: AtomicBool,
-    has_asynchronous_sessions: AtomicBool,
 }
 
 impl Cluster {
@@ -71,27 +67,6 @@ impl Cluster {
         Some(PostgresTrouble::Feedback.finding(&self.name, &named.join(", "), &why, None))
     }
 
-    /// Records whether the primary's settings show that commits may be asynchronous.
-    pub fn set_expects_asynchronous(&self, expects: bool) {
-        (self.state.postgres.troubles.expects_asynchronous).store(expects, Ordering::Relaxed);
-    }
-
-    /// Records that a session has turned `synchronous_commit` off.
-    pub fn note_asynchronous_session(&self) {
-        (self.state.postgres.troubles.has_asynchronous_sessions).store(true, Ordering::Relaxed);
-    }
-
-    /// The problem of such sessions, unless the primary's settings show them.
-    #[must_use]
-    pub fn asynchronous_finding(&self) -> Option<Finding> {
-        let (shared, user) = (&self.state.postgres.troubles, self.database()?.user.as_deref()?);
-        let is_unexpected = shared.has_asynchronous_sessions.load(Ordering::Relaxed)
-            && !shared.expects_asynchronous.load(Ordering::Relaxed);
-        let why = "has sessions that turn synchronous_commit off, but none of its settings tells other \
-            proxies to expect that";
-        is_unexpected.then(|| PostgresTrouble::Asynchronous.finding(&self.name, user, why, None))
-    }
-
     /// The problems that sessions have met.
     #[must_use]
     pub fn postgres_findings(&self) -> Vec<Finding> {
@@ -111,6 +86,7 @@ impl Cluster {
             PostgresTrouble::Full
             | PostgresTrouble::Trust
             | PostgresTrouble::PoolFull
+            | PostgresTrouble::PoolPinned
             | PostgresTrouble::PoolWait => met.elapsed() < Duration::from_secs(10),
             _ => met.elapsed() < Duration::from_secs(15),
         });

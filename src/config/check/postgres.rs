@@ -1,5 +1,7 @@
 //! Checks of listeners for PostgreSQL.
 
+use bellwether_core::password_hash::Hash;
+
 use super::databases::{key, no_effect};
 use super::{cluster_exists, promises};
 use crate::cluster::{Cluster, ProxyProtocolOut};
@@ -13,6 +15,7 @@ use crate::table::Word as _;
 use crate::{Config, Sp, advice};
 
 pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostics) {
+    own_passwords(effective, out);
     let of_listeners = config
         .listeners
         .iter()
@@ -26,6 +29,7 @@ pub(super) fn check(config: &Config, effective: &Effective, out: &mut Diagnostic
         }
         keys(postgres, out);
         pool_sizes(postgres, out);
+        verifiers(postgres, out);
         cluster_exists(
             config,
             &format!("listener `{}`", name.value),
@@ -88,6 +92,36 @@ fn keys(postgres: &ListenerPostgres, out: &mut Diagnostics) {
             breaker.scope.key,
             "here each endpoint has its own breaker",
         ));
+    }
+}
+
+/// A verifier has four parts, of which the last two are keys in base64.
+fn verifiers(postgres: &ListenerPostgres, out: &mut Diagnostics) {
+    for (role, entry) in postgres.users.iter().flat_map(|users| users.iter()) {
+        let parts: Vec<_> = entry.reveal().split(['$', ':']).collect();
+        let is_whole = matches!(parts[..], [_, iterations, salt, stored, server]
+            if iterations.parse::<u32>().is_ok() && !salt.is_empty() && [stored.len(), server.len()] == [44; 2]);
+        if Hash::of(entry.reveal()) == Some(Hash::Scram) && !is_whole {
+            out.push(
+                Diagnostic::error("E0519", format!("the SCRAM verifier of `{}` is incomplete", role.value))
+                    .at(role.span, "nobody could log in as this role")
+                    .help("copy the whole value of `rolpassword` from `pg_authid`, and keep the shell from expanding its `$` signs"),
+            );
+        }
+    }
+}
+
+/// A hash lets the proxy check a client, but it has no client when it logs in by itself.
+fn own_passwords(effective: &Effective, out: &mut Diagnostics) {
+    for (_, cluster) in effective.clusters.iter().filter(|(_, cluster)| logs_in(cluster)) {
+        let password = (cluster.leader.value.as_ref()).and_then(|leader| leader.password.as_ref());
+        if let Some(password) = password.filter(|password| Hash::of(password.reveal()).is_some()) {
+            out.push(
+                Diagnostic::error("E0519", "the proxy cannot log in with the hash of a password")
+                    .at(password.key, "this is how the server stores the password")
+                    .help("write the password itself; hashes work only in `postgres.users`"),
+            );
+        }
     }
 }
 

@@ -322,7 +322,7 @@ impl ReplicaCredit {
     /// Records a server error.
     pub fn failed(&self, now: Moment) -> ReplicaError {
         let one_more = |errors| (errors <= EXCUSED).then_some(errors + 1);
-        match (self.errors_in_a_row).fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more) {
+        match (self.errors_in_a_row).try_update(Ordering::Relaxed, Ordering::Relaxed, one_more) {
             Ok(0) => {
                 self.first_error.store(now.as_nanos(), Ordering::Relaxed);
                 ReplicaError::OfRequest

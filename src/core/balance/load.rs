@@ -34,6 +34,8 @@ use crate::{blame::FIRST_LOOK, moment::Moment, outcome::AttemptOutcome};
 #[repr(align(128))]
 pub struct Load {
     in_flight: AtomicU32,
+    /// Number of those that have become tunnels.
+    tunnels: AtomicU32,
     /// Share of successes and its tick; [`FAULTLESS`] at the start.
     success: AtomicU64,
     /// Estimate in seconds as the bits of an `f32` (upper half), and its tick (lower half); `UNKNOWN` before the first
@@ -79,6 +81,7 @@ impl Load {
     pub const fn new() -> Self {
         Self {
             in_flight: AtomicU32::new(0),
+            tunnels: AtomicU32::new(0),
             success: AtomicU64::new(FAULTLESS),
             estimate: AtomicU64::new(UNKNOWN),
             picked: AtomicU64::new(0),
@@ -248,6 +251,14 @@ impl Load {
         there >= served + u32::BITS / 8 || there > 2 * served
     }
 
+    /// True if most of the last attempts have ended in an error, counting from the first that did.
+    #[inline]
+    pub(super) fn fails_most(&self) -> bool {
+        // Ordering: Relaxed; a pick is a guess anyway.
+        let errors = self.errors.load(Ordering::Relaxed);
+        errors != 0 && 2 * errors.count_ones() > u32::BITS - errors.leading_zeros()
+    }
+
     /// Ends an attempt that says nothing about the endpoint.
     pub fn end_ignored(&self) {
         // Ordering: Relaxed, as in `begin`; additions to one atomic are never lost.
@@ -343,6 +354,22 @@ impl Load {
     pub fn in_flight(&self) -> u32 {
         // Ordering: Relaxed; a pick is a guess anyway.
         self.in_flight.load(Ordering::Relaxed)
+    }
+
+    /// Counts an attempt that becomes a tunnel, such as a WebSocket, or a tunnel that closes.
+    pub fn count_tunnel(&self, is_open: bool) {
+        // Ordering: Relaxed; a lone count.
+        match is_open {
+            true => self.tunnels.fetch_add(1, Ordering::Relaxed),
+            false => self.tunnels.fetch_sub(1, Ordering::Relaxed),
+        };
+    }
+
+    /// Number of attempts in flight apart from tunnels, which are mostly idle and keep no request waiting.
+    pub(super) fn requests(&self) -> u32 {
+        // Ordering: Relaxed; a pick is a guess anyway.
+        self.in_flight()
+            .saturating_sub(self.tunnels.load(Ordering::Relaxed))
     }
 
     /// Number of attempts that wait for the head of a response.

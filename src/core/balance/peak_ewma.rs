@@ -10,6 +10,9 @@
 //! equal. Smaller differences are mostly chance. Following them gives one endpoint most of the requests for seconds at a time,
 //! which trips its rate limit while the cluster has room.
 //!
+//! An endpoint that clearly fails more often than a challenger that works has no such margin. It is not ejected while it serves most
+//! of its requests, so this is what keeps requests away from it while the others have room.
+//!
 //! No endpoint counts as faster than is typical, so a fast minority gets more requests only when the others are busier. Only one
 //! that is idle or clearly faster counts as less busy than is typical. One that responds at once may be serving only a placeholder
 //! page, so it does not, unless the others keep clients waiting and may need its help.
@@ -42,6 +45,9 @@ pub(super) struct Cost {
     factor: f32,
     /// Factor by which a challenger must be cheaper.
     margin: f32,
+    success: f32,
+    /// True if it is left to outlier detection, which needs a few more failures as evidence.
+    fails_most: bool,
 }
 
 impl Cost {
@@ -55,7 +61,7 @@ impl Cost {
         let silence = load.silence(now);
         let estimate = load.estimate(now, typical / 2.0).unwrap_or(typical).max(silence);
         let success = load.success(now).max(SUCCESS_FLOOR);
-        let own = load.in_flight() as f32 / weight;
+        let own = load.requests() as f32 / weight;
         let may_be_placeholder = estimate < AT_ONCE && typical < LONG;
         let has_room = (own == 0.0 || CLEARLY * estimate < typical) && !may_be_placeholder;
         let in_flight = if has_room { own } else { own.max(in_flight) };
@@ -64,6 +70,8 @@ impl Cost {
             seconds: estimate.max(typical) + common + UNNOTICED,
             factor: (in_flight + 1.0) / (success * success),
             margin: if may_queue { BUSIER } else { CLEARLY },
+            success,
+            fails_most: load.fails_most(),
         }
     }
 
@@ -71,7 +79,11 @@ impl Cost {
     pub(super) fn against(self, holder: Self) -> f32 {
         let time = self.seconds / holder.seconds;
         let is_similar = (1.0 / CLEARLY..=CLEARLY).contains(&time);
-        holder.margin * self.factor / holder.factor * if is_similar { 1.0 } else { time }
+        // After a common outage, all shares of successes rise together, and the one that is behind needs its turns to catch up.
+        let works = self.success >= FAILS_MORE;
+        let is_avoided = works && holder.success < FAILS_MORE * self.success && !holder.fails_most;
+        let margin = if is_avoided { 1.0 } else { holder.margin };
+        margin * self.factor / holder.factor * if is_similar { 1.0 } else { time }
     }
 }
 
@@ -155,7 +167,7 @@ fn median(
             && let Some(estimate) = members.load(member).estimate(now, rest)
         {
             seen[len] = estimate;
-            in_flight[len] = members.load(member).in_flight() as f32 / tier.weight(slot);
+            in_flight[len] = members.load(member).requests() as f32 / tier.weight(slot);
             len += 1;
             rests += members.load(member).rest();
         }
@@ -175,6 +187,9 @@ const CLEARLY: f32 = 2.0;
 const BUSIER: f32 = 1.25;
 const VERY_LONG: f32 = 1.0;
 const OCCUPIED: f32 = 0.1;
+
+/// Share of a challenger's successes below which an endpoint clearly fails more often.
+const FAILS_MORE: f32 = 0.9;
 
 /// Response time in seconds below which an endpoint may not be doing any work.
 const AT_ONCE: f32 = 0.01;

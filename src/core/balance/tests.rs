@@ -175,6 +175,48 @@ fn a_lightly_used_cluster_is_shared_roughly_by_weight() {
 }
 
 #[test]
+fn all_members_get_their_turns_again_after_a_common_outage() {
+    let (fixture, balancer) = (Fixture::new(3), balancer(BalancePolicy::PeakEwma, &[1; 3]));
+    let end = |member: usize, outcome, now| {
+        let load = &fixture.loads[member];
+        load.begin(now);
+        load.heard(now);
+        load.finish(Duration::from_millis(15), outcome, now);
+        load.record_error(outcome != AttemptOutcome::Success);
+    };
+    // Retries and chance give each member another number of failures.
+    for (member, failures) in [85, 100, 115].into_iter().enumerate() {
+        (0..failures).for_each(|_| end(member, AttemptOutcome::Failure(Origin::Remote), Moment::ZERO));
+    }
+    (0..16).for_each(|_| (0..3).for_each(|member| end(member, AttemptOutcome::Success, Moment::ZERO)));
+    let (mut rng, mut served) = (Prng::new(1), [0; 3]);
+    for number in 0..300 {
+        let now = Moment::ZERO.plus(Duration::from_millis(20 * number));
+        let member = balancer.pick(&fixture, None, now, &mut rng).unwrap();
+        end(member, AttemptOutcome::Success, now);
+        served[member] += 1;
+    }
+    assert!(served.iter().all(|count| *count >= 90), "{served:?}");
+}
+
+#[test]
+fn open_tunnels_do_not_make_a_member_look_busy() {
+    for are_tunnels in [true, false] {
+        let fixture = Fixture::new(2);
+        let load = &fixture.loads[0];
+        for _ in 0..100 {
+            load.begin(Moment::ZERO);
+            load.heard(Moment::ZERO);
+            if are_tunnels {
+                load.count_tunnel(true);
+            }
+        }
+        let shares = idle_shares(BalancePolicy::PeakEwma, &[1, 1], &fixture, 100);
+        assert_eq!(shares[0] > 0.4, are_tunnels, "{shares:?}");
+    }
+}
+
+#[test]
 fn peak_ewma_turns_away_from_the_slow_one() {
     let slow = |member: usize, _: &mut Prng| {
         (
@@ -327,8 +369,8 @@ fn a_member_that_keeps_asking_to_be_spared_is_spared_while_there_are_others() {
             idle_shares(BalancePolicy::PeakEwma, &weights, &fixture, 1000)[0],
             0.0
         );
-        for i in 1..len {
-            fixture.eligible[i].set(false);
+        for eligible in &fixture.eligible[1..len] {
+            eligible.set(false);
         }
         assert_eq!(
             idle_shares(BalancePolicy::PeakEwma, &weights, &fixture, 10)[0],

@@ -102,7 +102,7 @@ impl ZoneSums {
             let load = members.load(member);
             let weight = tier.given(slot);
             side.weight += weight;
-            side.in_flight += load.in_flight() as f32;
+            side.in_flight += load.requests() as f32;
             // The estimate after the last response, because members without requests become neither slower nor faster.
             if let Some(time) = load.estimate(Moment::ZERO, f32::INFINITY) {
                 let success = load.success(now).max(SUCCESS_FLOOR);

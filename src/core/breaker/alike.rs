@@ -1,22 +1,41 @@
 //! Traits that calls have in common with failed ones.
 //!
-//! One broken page, or one client that does everything wrong, can fill a route with failures while no other calls come. A
-//! call for another page, or from another client, is then the best way to find out whether the rest works. So an open
-//! breaker remembers the traits of the calls that failed since the last good response, and lets a few calls pass that are
-//! unlike all of them. While a single page, section or caller explains the failures, all other calls pass.
+//! One broken operation, or one client that does everything wrong, can fill a quiet route with failures. That says nothing about other
+//! calls, so an open breaker holds back only those that have all the traits which the failed calls share. In particular, failing reads
+//! send no write to a fallback. A call that passes and fails as well makes these traits fewer.
 
 use std::collections::hash_map::DefaultHasher;
 use std::hash::{Hash, Hasher as _};
 
 use crate::moment::Moment;
 
-/// Traits of a call as hashes: the requested page and the caller.
+/// Traits of a call as hashes: the requested page and the caller. The default makes all calls alike.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Traits {
     /// Hashes of the path up to the first segment, the second, and so on, then of the whole path, because articles with
-    /// names of their own are recognised by their section; and last the caller.
+    /// names of their own are recognised by their section; then the caller, and whether the method only reads.
     marks: [u64; MARKS],
+    details: Details,
     is_error_response: bool,
+}
+
+/// Whatever may name the tenant of a call, as a Bloom filter: its headers, the segments of its path and its parameters.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub struct Details([u128; 8]);
+
+impl Details {
+    /// Collects the hashes of these details.
+    pub fn of(hashes: impl Iterator<Item = u64>) -> Self {
+        let mut bits = [0; 8];
+        for bit in hashes.flat_map(|hash| [hash % 1024, (hash >> 32) % 1024]) {
+            bits[bit as usize / 128] |= 1 << (bit % 128);
+        }
+        Self(bits)
+    }
+
+    fn shared_with(self, other: Self) -> Self {
+        Self(std::array::from_fn(|at| self.0[at] & other.0[at]))
+    }
 }
 
 /// Computes the traits, which is done only where they matter: after failures, and while a breaker refuses calls.
@@ -24,7 +43,8 @@ pub type LazyTraits<'a> = &'a dyn Fn() -> Traits;
 
 const LEVELS: usize = 4;
 const CALLER: usize = LEVELS;
-pub(super) const MARKS: usize = LEVELS + 1;
+const READS: usize = LEVELS + 1;
+const MARKS: usize = LEVELS + 2;
 /// Length above which a segment of a path is taken for an id.
 const LONGEST_NAME: usize = 24;
 /// Number of digits above which a segment is taken for an id: `v2`, `top10` and `oauth2` are names, `sku-4711` and
@@ -46,10 +66,17 @@ impl Traits {
         let mut asking = DefaultHasher::new();
         caller.hash(&mut asking);
         marks[CALLER] = asking.finish();
+        marks[READS] = matches!(method, "GET" | "HEAD" | "OPTIONS").into();
         Self {
             marks,
-            is_error_response: false,
+            ..Self::default()
         }
+    }
+
+    /// Adds the details, which matter where a write could go to a fallback.
+    #[must_use]
+    pub const fn with_details(self, details: Details) -> Self {
+        Self { details, ..self }
     }
 
     /// Marks a call that the service has processed and answered with an error, of which the request may be the cause.
@@ -64,12 +91,6 @@ impl Traits {
     /// Hash of the page alone.
     pub(crate) const fn page(&self) -> u64 {
         self.marks[LEVELS - 1]
-    }
-
-    /// Traits that make all calls alike, where they have neither a page nor a caller.
-    #[must_use]
-    pub fn none() -> Self {
-        Self::default()
     }
 }
 
@@ -110,17 +131,13 @@ fn is_grpc(method: &str, path: &str) -> bool {
         })
 }
 
-/// Number of different pages, and of callers, that are remembered. If more have failed, the failures are not about a few
-/// of them, and no call counts as unlike them.
-const MOST: usize = 64;
-
-/// Traits of the calls that failed since the last good response.
+/// Traits that all calls share which failed since the last good response.
 #[derive(Debug, Default)]
 pub(super) struct Alike {
     /// Time of the first of these failures, which identifies the row: another row begins anew.
-    row: Moment,
-    /// Allocated with the first failure.
-    known: Option<Box<[Vec<u64>; MARKS]>>,
+    row: Option<Moment>,
+    shared: [Option<u64>; MARKS],
+    details: Details,
     /// True if the latest was an error response.
     has_responded: bool,
 }
@@ -128,11 +145,8 @@ pub(super) struct Alike {
 impl Alike {
     /// Adds a failed call of the row that began at `row`.
     pub(super) fn failed_in(&mut self, row: Moment, traits: Traits) {
-        if self.row != row {
-            *self = Self {
-                row,
-                ..Self::default()
-            };
+        if self.row.replace(row) != Some(row) {
+            (self.shared, self.details) = (traits.marks.map(Some), traits.details);
         }
         self.failed(traits);
     }
@@ -140,43 +154,25 @@ impl Alike {
     /// Adds a failed call.
     pub(super) fn failed(&mut self, traits: Traits) {
         self.has_responded = traits.is_error_response;
-        for (known, new) in self.known.get_or_insert_default().iter_mut().zip(traits.marks) {
-            if is_unlike(known, new) {
-                known.push(new);
-            }
+        self.details = self.details.shared_with(traits.details);
+        for (shared, mark) in self.shared.iter_mut().zip(traits.marks) {
+            shared.take_if(|shared| *shared != mark);
         }
     }
 
-    /// True if the service responds, and only one caller gets errors: a batch job with bad records, perhaps. Refusals are
-    /// quick, so it would run through its good records before the first probe.
-    pub(super) fn is_one_callers_fault(&self) -> bool {
-        self.has_responded && self.known.as_ref().is_some_and(|known| known[CALLER].len() == 1)
+    /// True if the service responds, and only one caller or one kind of write gets errors. A batch job with bad records would run
+    /// through its good ones before the first probe, and a fallback would store writes that the service's reads do not find.
+    pub(super) fn may_be_bad_requests(&self) -> bool {
+        let is_one_write = self.shared[READS] == Some(0) && self.shared[LEVELS - 1].is_some();
+        self.has_responded && (self.shared[CALLER].is_some() || is_one_write)
     }
 
-    /// True if the failed calls had all the same section, page or caller, and this call has another.
+    /// True if this call lacks a trait that all the failed calls had. Details count only for writes, which a fallback could lose.
     pub(super) fn is_unconcerned(&self, traits: Traits) -> bool {
-        self.known.as_ref().is_some_and(|known| {
-            let differs = |mark: usize| matches!(*known[mark], [only] if only != traits.marks[mark]);
-            (0..MARKS).any(differs)
-        })
+        let mut pairs = self.shared.iter().zip(traits.marks);
+        pairs.any(|(shared, mark)| shared.is_some_and(|shared| shared != mark))
+            || traits.marks[READS] == 0 && self.details.shared_with(traits.details) != self.details
     }
-
-    /// Traits that no failed call had: the first part of the path that is new, and the caller. Each has its own times at
-    /// which a call may pass, because new articles and new callers come all the time and must not use up those of
-    /// sections.
-    pub(super) fn unlike(&self, traits: Traits) -> [bool; MARKS] {
-        let is_new = |mark: &usize| {
-            self.known
-                .as_ref()
-                .is_none_or(|known| is_unlike(&known[*mark], traits.marks[*mark]))
-        };
-        let page = (0..LEVELS).find(is_new);
-        std::array::from_fn(|mark| page == Some(mark) || mark == CALLER && is_new(&mark))
-    }
-}
-
-fn is_unlike(known: &[u64], new: u64) -> bool {
-    known.len() < MOST && !known.contains(&new)
 }
 
 #[cfg(all(test, not(loom)))]
@@ -185,12 +181,6 @@ mod tests {
 
     fn page(method: &str, path: &str) -> u64 {
         Traits::of(method, path, 1).marks[LEVELS - 1]
-    }
-
-    /// Two flags: the page differs, the caller differs.
-    fn unlike(alike: &Alike, traits: Traits) -> [bool; 2] {
-        let unlike = alike.unlike(traits);
-        [unlike[..LEVELS].contains(&true), unlike[CALLER]]
     }
 
     #[test]
@@ -234,52 +224,63 @@ mod tests {
         assert_ne!(of("GetItem"), page("POST", other));
     }
 
+    fn after(failed: &[(&str, &str, u8)]) -> Alike {
+        let mut alike = Alike::default();
+        for (method, path, caller) in failed {
+            alike.failed_in(Moment::ZERO, Traits::of(method, path, caller));
+        }
+        alike
+    }
+
     #[test]
     fn a_section_of_which_every_article_fails_is_told_from_others() {
-        let of = |path: &str| Traits::of("GET", path, 1);
+        let alike = after(&[("GET", "/api/articles/one", 1), ("GET", "/api/articles/two", 2)]);
+        let passes = |path| alike.is_unconcerned(Traits::of("GET", path, 3_u8));
+        assert!(!passes("/api/articles/new"));
+        assert!(passes("/api/carts/new") && passes("/api/carts") && passes("/"));
+    }
+
+    #[test]
+    fn failing_reads_hold_back_no_write_until_one_has_failed_too() {
+        let mut alike = after(&[("GET", "/a", 1), ("HEAD", "/b", 2)]);
+        assert!(!alike.is_unconcerned(Traits::of("GET", "/c", 3_u8)));
+        assert!(alike.is_unconcerned(Traits::of("PUT", "/a", 1_u8)));
+        alike.failed(Traits::of("POST", "/orders", 1_u8));
+        assert!(!alike.is_unconcerned(Traits::of("PUT", "/a", 1_u8)));
+    }
+
+    #[test]
+    fn a_tenant_holds_back_no_write_of_another_until_one_has_failed_too() {
+        let call = |method, details: [u64; 2]| {
+            Traits::of(method, "/orders", 1).with_details(Details::of(details.into_iter()))
+        };
         let mut alike = Alike::default();
-        for article in 0..200 {
-            let name: String = [article / 26, article % 26]
-                .map(|letter| char::from(b'a' + letter))
-                .iter()
-                .collect();
-            alike.failed(of(&format!("/api/v1/articles/{name}")));
-        }
-        assert_eq!(unlike(&alike, of("/api/v1/articles/new")), [false, false]);
-        for path in ["/api/v1/carts/new", "/api/v1/carts", "/api/v2/articles/new", "/"] {
-            assert_eq!(unlike(&alike, of(path)), [true, false], "{path}");
+        alike.failed_in(Moment::ZERO, call("POST", [17, 1]));
+        alike.failed_in(Moment::ZERO, call("GET", [17, 2]));
+        assert!(alike.is_unconcerned(call("POST", [42, 1])));
+        assert!(!alike.is_unconcerned(call("POST", [17, 3])));
+        assert!(!alike.is_unconcerned(call("GET", [42, 1])));
+        alike.failed(call("POST", [42, 1]));
+        assert!(!alike.is_unconcerned(call("POST", [43, 4])));
+    }
+
+    #[test]
+    fn errors_for_one_write_operation_may_be_its_own_fault() {
+        for (method, other_path, is_excused) in
+            [("POST", "/a", true), ("POST", "/b", false), ("GET", "/a", false)]
+        {
+            let mut alike = after(&[(method, "/a", 1)]);
+            alike.failed(Traits::of(method, other_path, 2_u8).with_error_response(true));
+            assert_eq!(alike.may_be_bad_requests(), is_excused, "{method} {other_path}");
         }
     }
 
     #[test]
-    fn who_asks_for_another_page_or_is_another_client_is_a_stranger() {
-        let at = |nanos| Moment::from_nanos(nanos);
-        let of = |path, caller: u8| Traits::of("GET", path, caller);
-        let mut alike = Alike::default();
-        alike.failed_in(at(1), of("/a", 1));
-        alike.failed_in(at(1), of("/b", 2));
-        assert_eq!(unlike(&alike, of("/a", 2)), [false, false], "both have failed");
-        assert_eq!(unlike(&alike, of("/c", 1)), [true, false]);
-        assert_eq!(unlike(&alike, of("/a", 3)), [false, true]);
-        alike.failed_in(at(2), of("/c", 1));
-        assert_eq!(
-            unlike(&alike, of("/a", 1)),
-            [true, false],
-            "a good answer came in between"
-        );
-        for caller in 0..=u8::MAX {
-            alike.failed(of("/c", caller));
-        }
-        let stranger = "somebody else";
-        assert_eq!(
-            unlike(&alike, Traits::of("GET", "/c", stranger)),
-            [false, false],
-            "it fails for everybody"
-        );
-        assert_eq!(
-            unlike(&alike, Traits::of("GET", "/d", stranger)),
-            [true, false],
-            "but only there"
-        );
+    fn a_new_row_of_failures_forgets_the_last_one() {
+        let mut alike = after(&[("GET", "/a", 1), ("GET", "/b", 2)]);
+        alike.failed_in(Moment::from_nanos(2), Traits::of("GET", "/c", 1_u8));
+        assert!(alike.is_unconcerned(Traits::of("GET", "/a", 1_u8)));
+        assert!(alike.is_unconcerned(Traits::of("GET", "/c", 2_u8)));
+        assert!(!alike.is_unconcerned(Traits::of("GET", "/c", 1_u8)));
     }
 }

@@ -9,10 +9,9 @@
 //!                  └── trip again ───────┘         (open means refusing)
 //! ```
 //!
-//! By default only an outage opens the breaker: nothing but failures for two seconds. Partial failures are no case for a
-//! breaker, which would turn them into total ones, unless a rate is configured. As a test costs nothing during
-//! an outage, a probe is sent at least each second, the first good response closes the breaker, and now and then a call passes
-//! that is unlike all that failed ([`alike`]): perhaps only one page is broken.
+//! Unless a rate or a count is configured, only an outage opens the breaker: nothing but failures for two seconds. Calls that are
+//! unlike all that failed still pass ([`alike`]), and the first good response closes it. Even that is no proof that the next call
+//! would fail, so a breaker that nobody has configured only observes, unless its route has a fallback to offer.
 //!
 //! Every request meets the closed breaker, so admitting is one load and recording a success a few additions. Everything
 //! else is rare and happens under a short lock, where the rules can be read one after another.
@@ -22,6 +21,8 @@
 //!   only outages open the breaker, a good response counts whenever it comes: it proves that the service works.
 //! * A probe's place is held by a [`Permit`] and given back by dropping it, whatever became of the call; a probe without
 //!   a result for too long blocks no other. A breaker that waits for ever is the most common breaker bug.
+//! * A slow probe keeps no breaker open: it has passed once it has clearly outlasted the failures, and it no longer counts once a
+//!   later probe has passed.
 //! * At most `max_in_flight` probes at a time and `probes` in total per half-open period, not counting silent ones.
 //! * An observing breaker goes through the same states as one that acts, and refuses nothing.
 //! * What an operator ordered holds for all calls.
@@ -40,10 +41,10 @@ mod verdict;
 use std::sync::Arc;
 use std::time::Duration;
 
+use alike::Alike;
 pub use alike::is_id;
 pub(crate) use alike::operation_name;
-use alike::{Alike, MARKS};
-pub use alike::{LazyTraits, Traits};
+pub use alike::{Details, LazyTraits, Traits};
 pub use kept::BreakerPair;
 pub use permit::Permit;
 use permit::PermitKind;
@@ -63,9 +64,6 @@ use crate::window::{Window, WindowCounts};
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// Longest half-open period without a verdict.
 const HALF_OPEN_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time between the probes of a short outage, and the number of probes over which a longer one spreads its duration so far.
-const SOONEST_PROBE: Duration = Duration::from_millis(150);
-const PROBES_PER_OUTAGE: u32 = 50;
 /// Share of calls that pass at the start of the ramp.
 const RAMP_START: f64 = 0.1;
 
@@ -118,9 +116,8 @@ pub struct Breaker {
     row: FailureRow,
     /// Time at which the last slow or failed call leaves the window, in nanoseconds.
     bad_until: AtomicU64,
-    /// For each trait, the time from which on a call may pass because it differs in that trait from all failed ones, in
-    /// nanoseconds.
-    next_stranger: [AtomicU64; MARKS],
+    /// Longest time that a failed call has taken since the window was last free of them, in nanoseconds.
+    slowest_failure: AtomicU64,
     window: Window,
     inner: Mutex<LockedState>,
 }
@@ -134,11 +131,9 @@ struct LockedState {
     closed: Moment,
     /// Time at which the breaker last left the closed state.
     shut: Moment,
-    /// First generation of the present outage, or of the last one.
-    outage: u64,
     /// Reason why the breaker is not closed; `None` while it is.
     cause: Option<BreakerCause>,
-    /// Running probes: the ticket, and the time at which the place is free even without a result.
+    /// Running probes: the ticket, and the time at which the probe began.
     probes: Vec<(u64, Moment)>,
     next_ticket: u64,
     passed: u32,
@@ -182,13 +177,12 @@ impl Breaker {
             entered: AtomicU64::new(0),
             row: FailureRow::new(None),
             bad_until: AtomicU64::new(0),
-            next_stranger: Default::default(),
+            slowest_failure: AtomicU64::new(0),
             window: Window::new(window),
             inner: Mutex::new(LockedState {
                 openings: 0,
                 closed: Moment::ZERO,
                 shut: Moment::ZERO,
-                outage: 0,
                 cause: None,
                 probes: Vec::new(),
                 next_ticket: 0,
@@ -226,6 +220,7 @@ impl Breaker {
             return BreakerAdmission {
                 verdict: Ok(Permit {
                     generation: view,
+                    began: now,
                     kind: PermitKind::Live,
                 }),
                 change: None,
@@ -275,19 +270,20 @@ impl Breaker {
         let view = self.view();
         let pass = |kind| Permit {
             generation: view,
+            began: now,
             kind,
         };
+        let is_stranger =
+            || settings.is_for_outages() && self.locked(|inner| inner.alike.is_unconcerned(traits_of()));
         let verdict = match BreakerState::from_bits(view) {
             BreakerState::Closed | BreakerState::ForcedClosed => Ok(pass(PermitKind::Live)),
-            BreakerState::Open if self.is_stranger(settings, traits_of, now) => {
-                Ok(pass(PermitKind::Stranger))
-            }
+            BreakerState::Open if is_stranger() => Ok(pass(PermitKind::Stranger)),
             BreakerState::Open | BreakerState::ForcedOpen => Err(self.until().since(now)),
             BreakerState::Recovering if rng.chance(self.share(settings, now)) => Ok(pass(PermitKind::Live)),
             BreakerState::Recovering => Err(Duration::ZERO),
             BreakerState::HalfOpen => match self.take_place(settings, view, now) {
                 Some(place) => Ok(pass(PermitKind::Probe(place))),
-                None if self.is_stranger(settings, traits_of, now) => Ok(pass(PermitKind::Stranger)),
+                None if is_stranger() => Ok(pass(PermitKind::Stranger)),
                 None => Err(Duration::ZERO),
             },
         };
@@ -300,31 +296,6 @@ impl Breaker {
             other => other.map_err(|retry_after| BreakerRefusal { retry_after }),
         };
         BreakerAdmission { verdict, change }
-    }
-
-    /// True if a call that would be refused may pass, because it is unlike all that failed and, unless these were all of
-    /// one page or one caller, the last such call is long enough ago.
-    fn is_stranger(&self, settings: &BreakerSettings, traits_of: LazyTraits<'_>, now: Moment) -> bool {
-        // Ordering: Relaxed throughout; a call that misses the moment is refused like all others.
-        let due = |next: &AtomicU64| now.as_nanos() >= next.load(Ordering::Relaxed);
-        if !settings.is_for_outages() || !self.next_stranger.iter().any(due) {
-            return false;
-        }
-        let traits = traits_of();
-        let (is_unconcerned, unlike) =
-            self.locked(|inner| (inner.alike.is_unconcerned(traits), inner.alike.unlike(traits)));
-        if is_unconcerned {
-            return true;
-        }
-        let next = now.plus(settings.open).as_nanos();
-        unlike.into_iter().zip(&self.next_stranger).any(|(unlike, turn)| {
-            let seen = turn.load(Ordering::Relaxed);
-            unlike
-                && now.as_nanos() >= seen
-                && turn
-                    .compare_exchange(seen, next, Ordering::Relaxed, Ordering::Relaxed)
-                    .is_ok()
-        })
     }
 
     /// True if the passing of time alone changes something.
@@ -351,6 +322,9 @@ impl Breaker {
                 Some(self.close(inner, BreakerCause::Operator, now))
             }
             BreakerState::HalfOpen => {
+                if self.pass_lasting_probes(inner, settings, now) {
+                    return Some(self.close_or_ramp(inner, settings, now));
+                }
                 if now < self.until() {
                     return None;
                 }
@@ -417,20 +391,6 @@ impl Breaker {
         self.sign_of_life(now)
     }
 
-    /// Ends the open period of a young outage early, so that the breaker adds little to the outage's duration. It must not be called if the
-    /// open period is configured.
-    pub fn hasten(&self, settings: &BreakerSettings, now: Moment) -> Option<Transition> {
-        let waited = || now.since(self.entered());
-        if !settings.is_for_outages() || settings.max_open > settings.open || waited() < SOONEST_PROBE {
-            return None;
-        }
-        self.locked(|inner| {
-            let is_due = self.state() == BreakerState::Open
-                && waited() >= SOONEST_PROBE.max(now.since(inner.shut) / PROBES_PER_OUTAGE);
-            is_due.then(|| self.half_open(inner, BreakerCause::OpenOver, now))
-        })
-    }
-
     /// State and counts at `now`.
     #[must_use]
     pub fn report(&self, settings: &BreakerSettings, now: Moment) -> BreakerReport {
@@ -469,11 +429,7 @@ impl Breaker {
         let length = length.max(hint.unwrap_or_default().min(settings.max_open));
         inner.openings = inner.openings.saturating_add(1);
         inner.cause = Some(cause);
-        let is_new = !self.state().is_outage();
         let change = self.enter(inner, BreakerState::Open, cause, now.plus(length), now);
-        if is_new {
-            inner.outage = self.view() & !STATE_BITS;
-        }
         self.window.clear();
         change
     }
@@ -622,7 +578,7 @@ mod loom_tests {
             let other = Arc::clone(&breaker);
             let ask = |breaker: &Arc<Breaker>| {
                 breaker
-                    .admit(&settings(), &Traits::none, at(2), &mut Prng::new(1))
+                    .admit(&settings(), &Traits::default, at(2), &mut Prng::new(1))
                     .verdict
                     .ok()
             };
@@ -640,15 +596,21 @@ mod loom_tests {
         loom::model(|| {
             let breaker = Arc::new(Breaker::new(Duration::from_secs(10)));
             let live = breaker
-                .admit(&settings(), &Traits::none, at(1), &mut Prng::new(1))
+                .admit(&settings(), &Traits::default, at(1), &mut Prng::new(1))
                 .verdict;
             let other = Arc::clone(&breaker);
             let thread = loom::thread::spawn(move || {
                 let failure = AttemptOutcome::Failure(Origin::Remote);
-                other.record(&settings(), live.expect("closed"), failure, &Traits::none, at(1));
+                other.record(
+                    &settings(),
+                    live.expect("closed"),
+                    failure,
+                    &Traits::default,
+                    at(1),
+                );
             });
             let mine = breaker
-                .admit(&settings(), &Traits::none, at(100), &mut Prng::new(3))
+                .admit(&settings(), &Traits::default, at(100), &mut Prng::new(3))
                 .verdict;
             thread.join().expect("no panic");
             drop(mine);

@@ -112,13 +112,13 @@ impl Breaker {
             entered: AtomicU64::new(entered.as_nanos()),
             row: FailureRow::new(row),
             bad_until: AtomicU64::new(bad_until),
-            next_stranger: Default::default(),
+            // The duration of the failures is unknown, so no probe can be said to outlast them until another one has failed.
+            slowest_failure: AtomicU64::new(0),
             window,
             inner: Mutex::new(LockedState {
                 openings: saved.openings,
                 closed: entered,
                 shut: entered,
-                outage: 0,
                 cause: saved.cause.filter(|_| saved.state != BreakerState::Closed),
                 probes: Vec::new(),
                 next_ticket: 0,

@@ -9,7 +9,7 @@ use crate::window::WindowCounts;
 /// Conditions on which a breaker opens and closes.
 ///
 /// The rule for outages applies beside the others. A breaker without any other rule is gentler: it lets calls pass that
-/// have nothing in common with the failed ones (see [`alike`](super::alike)), and late good responses count.
+/// are unlike the failed ones (see [`alike`](super::alike)), and late good responses count.
 #[derive(Debug, Clone, PartialEq)]
 pub struct BreakerSettings {
     /// Mode of the breaker: refuse calls, or only report those that it would refuse.
@@ -38,13 +38,15 @@ pub struct BreakerSettings {
     pub probe_timeout: Duration,
     /// Duration of the ramp after successful probes; `None` closes at once.
     pub ramp: Option<Duration>,
+    /// True if the calls that the breaker holds back are served by a fallback cluster.
+    pub has_fallback: bool,
 }
 
 /// Least number of failures in an outage: fewer are no reason to refuse calls.
 pub(crate) const OUTAGE_FAILURES: u32 = 10;
 
 impl Default for BreakerSettings {
-    /// The defaults of a route.
+    /// The defaults of a route whose breaker acts.
     fn default() -> Self {
         Self {
             mode: Mode::Enforce,
@@ -60,6 +62,7 @@ impl Default for BreakerSettings {
             max_in_flight: 1,
             probe_timeout: Duration::from_secs(1),
             ramp: None,
+            has_fallback: false,
         }
     }
 }

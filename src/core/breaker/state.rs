@@ -10,7 +10,7 @@ use crate::window::WindowCounts;
 pub enum BreakerState {
     /// All calls pass.
     Closed,
-    /// Calls are refused, except for a few that have nothing in common with the failed ones.
+    /// Calls are refused, except for those that are unlike the failed ones.
     Open,
     /// Only probes pass.
     HalfOpen,
@@ -47,7 +47,8 @@ impl BreakerState {
     }
 
     /// True while calls are refused until a probe or other evidence shows that the service works again.
-    pub(super) const fn is_outage(self) -> bool {
+    #[must_use]
+    pub const fn is_outage(self) -> bool {
         matches!(self, Self::Open | Self::HalfOpen)
     }
 

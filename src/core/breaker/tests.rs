@@ -428,8 +428,7 @@ fn scenario_11_an_observing_breaker_goes_through_its_states_and_refuses_nothing(
 
 #[test]
 fn a_silent_probe_frees_its_place_and_its_verdict_counts_when_it_comes() {
-    let mut world = World::new(rates()).open();
-    world.wait_until_due();
+    let mut world = opened_by_failures_of(30_000, rates());
     let silent = world.admit().expect("a probe");
     world.wait(29_999);
     assert!(world.admit().is_err());
@@ -689,7 +688,7 @@ fn scenario_45_threads_leave_nothing_behind() {
                 let mut rng = Prng::new(seed);
                 for step in 0..20_000u64 {
                     let now = Moment::from_nanos(step * 10);
-                    if let Ok(permit) = breaker.admit(settings, &Traits::none, now, &mut rng).verdict {
+                    if let Ok(permit) = breaker.admit(settings, &Traits::default, now, &mut rng).verdict {
                         let outcome = match rng.below(4) {
                             0 => {
                                 drop(permit);
@@ -698,7 +697,7 @@ fn scenario_45_threads_leave_nothing_behind() {
                             1 => FAILURE,
                             _ => AttemptOutcome::Success,
                         };
-                        breaker.record(settings, permit, outcome, &Traits::none, now);
+                        breaker.record(settings, permit, outcome, &Traits::default, now);
                     }
                     assert!(breaker.report(settings, now).probes <= 1);
                 }
@@ -711,13 +710,18 @@ fn scenario_45_threads_leave_nothing_behind() {
 // ---- outages ----
 
 proptest! {
-    /// An open breaker sends a service that is down at most a probe and two calls unlike the failed ones a second, plus one
+    /// An open breaker sends a service that is down at most a probe a second, plus one
     /// for each sign of life, and closes when it answers.
     #[test]
     fn whatever_happens_a_service_that_is_down_is_left_alone(
         steps in prop::collection::vec((0u8..10, 0u64..700, 0u8..200), 1..200),
     ) {
         let mut world = outage();
+        // The service has been failing slowly, so no probe outlasts its failures.
+        world.wait(1_000);
+        let probe = world.admit().expect("a probe");
+        world.wait(200_000);
+        world.end(probe, FAILURE);
         let (began, mut sent, mut more) = (world.now, 0, 0);
         let mut held = Vec::new();
         for (step, wait, caller) in steps {
@@ -741,9 +745,8 @@ proptest! {
                     world.note(change);
                 }
             }
-            // A probe may come 0.8 s after the one before.
-            let seconds = (world.now - began) / 800 + 1;
-            prop_assert!(sent <= 3 * seconds + more, "{sent} in {seconds} s");
+            let seconds = (world.now - began) / 1_000 + 1;
+            prop_assert!(sent <= seconds + more, "{sent} in {seconds} s");
             prop_assert_ne!(world.state(), BreakerState::Closed);
         }
         held.clear();
@@ -835,29 +838,6 @@ fn the_first_good_answer_after_an_outage_closes() {
 }
 
 #[test]
-fn one_stranger_a_second_passes_and_closes_if_it_goes_well() {
-    let mut world = outage();
-    let until = world.report().until;
-    assert!(
-        !world.of("/a", 2).call(FAILURE),
-        "both have failed, if not together"
-    );
-    assert!(world.of("/c", 1).call(FAILURE), "another page");
-    assert_eq!(world.report().until, until, "its failure is no news");
-    assert!(!world.of("/d", 1).call(FAILURE), "one a second");
-    world.wait(1_000);
-    let probe = world.of("/a", 1).admit().expect("a probe");
-    assert!(
-        !world.of("/c", 1).call(AttemptOutcome::Success),
-        "it has failed by now"
-    );
-    assert!(world.of("/a", 3).call(AttemptOutcome::Success), "another caller");
-    assert_eq!(world.state(), BreakerState::Closed);
-    world.end(probe, FAILURE);
-    assert_eq!(world.state(), BreakerState::Closed, "only that page is broken");
-}
-
-#[test]
 fn one_page_or_one_caller_shuts_nobody_else_out() {
     for (failing, other) in [
         ([("/a", 1), ("/a", 2)], ("/b", 1)),
@@ -875,7 +855,7 @@ fn one_page_or_one_caller_shuts_nobody_else_out() {
     }
     let mut world = outage();
     let burst = [(); 5].map(|()| world.of("/c", 1).admit());
-    assert_eq!(burst.iter().flatten().count(), 1, "in a real outage");
+    assert_eq!(burst.iter().flatten().count(), 0, "in a real outage");
 }
 
 #[test]
@@ -893,31 +873,17 @@ fn no_stranger_passes_what_an_operator_or_a_rate_has_opened() {
 }
 
 #[test]
-fn a_late_good_answer_is_a_sign_of_life_and_a_late_probe_closes() {
+fn a_late_good_response_closes_and_a_late_failure_decides_nothing() {
     let mut world = World::new(BreakerSettings::default());
-    let waiting = [(); 2].map(|()| world.admit().expect("closed"));
+    let [bad, good] = [(); 2].map(|()| world.admit().expect("closed"));
     world.calls(10, FAILURE);
     world.wait(2_000);
     world.call(FAILURE);
-    assert_eq!(world.state(), BreakerState::Open);
-    let [bad, good] = waiting;
+    let until = world.report().until;
     world.end(bad, FAILURE);
-    assert_eq!(world.state(), BreakerState::Open);
+    assert_eq!((world.state(), world.report().until), (BreakerState::Open, until));
     world.end(good, AttemptOutcome::Success);
-    assert_eq!(
-        world.log.last(),
-        Some(&(BreakerState::Open, BreakerState::HalfOpen, BreakerCause::Invited))
-    );
-    let silent = world.admit().expect("a probe at once");
-    world.wait(1_000);
-    assert!(world.call(FAILURE), "the next one");
-    assert_eq!(world.state(), BreakerState::Open);
-    world.end(silent, AttemptOutcome::Success);
-    assert_eq!(
-        world.state(),
-        BreakerState::Closed,
-        "the service works, whoever proves it"
-    );
+    assert_eq!(world.state(), BreakerState::Closed);
 }
 
 #[test]
@@ -956,11 +922,10 @@ fn a_sign_of_life_is_heeded_once_and_only_if_it_is_new() {
 fn probes_that_are_written_must_all_go_well() {
     let mut world = outage();
     world.settings.probes = 3;
-    assert!(
-        world.of("/c", 1).call(AttemptOutcome::Success),
-        "a stranger is the first"
-    );
+    world.wait_until_due();
     assert_eq!(world.calls(2, AttemptOutcome::Success), 2);
+    assert_eq!(world.state(), BreakerState::HalfOpen);
+    assert!(world.call(AttemptOutcome::Success));
     assert_eq!(world.state(), BreakerState::Closed);
 }
 
@@ -1118,29 +1083,85 @@ fn too_few_probes_are_judged_by_their_rate_in_the_end() {
 }
 
 #[test]
-fn only_a_young_outage_with_default_rules_is_probed_early() {
-    let gaps = |settings: BreakerSettings| {
-        let breaker = Breaker::new(settings.window);
-        let open = |now| {
-            breaker.locked(|inner| breaker.reopen(inner, &settings, BreakerCause::Outage, None, at(now)))
-        };
-        let (mut gaps, mut opened) = (Vec::new(), 0);
-        open(0);
-        for now in (0..40_000).step_by(10) {
-            if breaker.hasten(&settings, at(now)).is_some() {
-                gaps.push((now, now - std::mem::replace(&mut opened, now)));
-                open(now);
-            }
-        }
-        gaps
-    };
-    let usual = gaps(BreakerSettings::default());
+fn an_observing_breaker_has_no_probes_of_its_own_and_closes_with_any_good_response() {
+    let mut world = outage();
+    world.settings.mode = Mode::Observe;
+    world.wait(1_000);
+    let probe = world.admit().expect("it observes");
+    assert_eq!(world.state(), BreakerState::HalfOpen);
     assert!(
-        usual
-            .iter()
-            .all(|(now, gap)| *now > 10_000 || (150..=200).contains(gap)),
-        "{usual:?}"
+        !probe.is_probe(),
+        "it may try another endpoint like any other call"
     );
-    assert!(usual.last().is_some_and(|(_, gap)| *gap > 700));
-    assert_eq!(gaps(rates()), []);
+    assert!(world.call(AttemptOutcome::Success));
+    assert_eq!(world.state(), BreakerState::Closed);
+}
+
+/// An open breaker whose failures each took so long.
+fn opened_by_failures_of(millis: u64, settings: BreakerSettings) -> World {
+    let mut world = World::new(settings);
+    let permits: Vec<_> = (0..20).flat_map(|_| world.admit()).collect();
+    assert_eq!(permits.len(), 20);
+    world.wait(millis);
+    for permit in permits {
+        world.end(permit, FAILURE);
+    }
+    assert_eq!(world.state(), BreakerState::Open);
+    world.wait_until_due();
+    world
+}
+
+#[test]
+fn a_probe_that_outlasts_the_failures_has_passed() {
+    for (failures_took, after) in [(50, BreakerState::Recovering), (15_000, BreakerState::HalfOpen)] {
+        let mut world = opened_by_failures_of(failures_took, rates());
+        let mut probes = Vec::new();
+        for _ in 0..3 {
+            probes.extend(world.admit());
+            world.wait(1_000);
+        }
+        world.tick();
+        assert_eq!(world.state(), after, "{failures_took}");
+    }
+}
+
+#[test]
+fn a_server_that_refused_and_is_now_silent_takes_no_calls_from_a_fallback() {
+    for (has_fallback, after) in [(true, BreakerState::HalfOpen), (false, BreakerState::Closed)] {
+        let mut world = World::new(BreakerSettings {
+            has_fallback,
+            ..BreakerSettings::default()
+        });
+        for _ in 0..=20 {
+            world.call(AttemptOutcome::Failure(Origin::Local));
+            world.wait(100);
+        }
+        world.wait_until_due();
+        let _silent = world.admit().expect("a probe");
+        world.wait(30_000);
+        world.tick();
+        assert_eq!(world.state(), after);
+    }
+}
+
+#[test]
+fn a_probe_that_hangs_from_before_the_recovery_does_not_reopen_the_breaker() {
+    let settings = BreakerSettings {
+        failure_rate: None,
+        consecutive: Some(20),
+        probe_timeout: Duration::from_secs(1),
+        ..rates()
+    };
+    for (later_successes, after) in [(1, BreakerState::HalfOpen), (0, BreakerState::Open)] {
+        let mut world = opened_by_failures_of(15_000, settings.clone());
+        let hanging = world.admit().expect("a probe");
+        world.wait(5_000);
+        assert_eq!(
+            world.calls(later_successes, AttemptOutcome::Success),
+            later_successes
+        );
+        world.wait(10_000);
+        world.end(hanging, FAILURE);
+        assert_eq!(world.state(), after);
+    }
 }

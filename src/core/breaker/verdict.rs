@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
-use super::Breaker;
 use super::alike::LazyTraits;
-use super::permit::{Permit, PermitKind, ProbePlace};
+use super::permit::{Permit, PermitKind};
 use super::settings::{BreakerSettings, OUTAGE_FAILURES};
 use super::state::{BreakerCause, BreakerState, STATE_BITS, Transition};
+use super::{Breaker, HALF_OPEN_TIMEOUT};
 use crate::moment::Moment;
-use crate::outcome::AttemptOutcome;
+use crate::outcome::{AttemptOutcome, Origin};
 use crate::sync::Ordering;
 use crate::window::{CallResult, WindowCounts};
 
 impl Breaker {
     /// Records the outcome of a call. Called at the head of the response, so that long responses count too; see
     /// [`Breaker::waits_for_end`] for the exceptions. Ordinary successes of a closed breaker cost a few additions.
+    #[expect(clippy::needless_pass_by_value, reason = "a call has only one outcome")]
     pub fn record(
         &self,
         settings: &BreakerSettings,
@@ -24,30 +25,39 @@ impl Breaker {
         now: Moment,
     ) -> Option<Transition> {
         let view = self.view();
-        match permit.kind {
-            PermitKind::Live if permit.generation == view => {
-                let sample = sample(outcome)?;
-                self.window.record(sample, now);
-                // The usual call: a good one in a window of good ones changes nothing.
-                if sample == CallResult::Good
-                    && now.as_nanos() >= self.bad_until.load(Ordering::Relaxed)
-                    && view & STATE_BITS == BreakerState::Closed as u64
-                {
-                    self.row.end();
-                    return None;
-                }
-                self.judge_in_doubt(settings, view, outcome, traits_of, now)
-            }
-            PermitKind::Probe(place) => {
-                let place = Some(&place);
-                self.judge_probe(settings, permit.generation, place, outcome, traits_of, now)
-            }
-            PermitKind::Stranger => {
-                self.judge_probe(settings, permit.generation, None, outcome, traits_of, now)
-            }
-            PermitKind::Live => self.judge_late(settings, outcome, traits_of, now),
-            PermitKind::Shadow => None,
+        if matches!(outcome, AttemptOutcome::Failure(_) | AttemptOutcome::Pushback(_)) {
+            // A server that has refused connections and is then silent may still be starting, so its fallback is the better choice.
+            let took = match settings.has_fallback && outcome == AttemptOutcome::Failure(Origin::Local) {
+                true => HALF_OPEN_TIMEOUT,
+                false => now.since(permit.began),
+            };
+            self.time_failure(took, now);
         }
+        if !matches!(permit.kind, PermitKind::Live) || permit.generation != view {
+            return self.judge_recovery(settings, &permit, outcome, traits_of, now);
+        }
+        let sample = sample(outcome)?;
+        self.window.record(sample, now);
+        // The usual call: a good one in a window of good ones changes nothing.
+        if sample == CallResult::Good
+            && now.as_nanos() >= self.bad_until.load(Ordering::Relaxed)
+            && view & STATE_BITS == BreakerState::Closed as u64
+        {
+            self.row.end();
+            return None;
+        }
+        self.judge_in_doubt(settings, view, outcome, traits_of, now)
+    }
+
+    /// Notes how long a failure took. The first one after a calm time replaces what is known.
+    #[cold]
+    fn time_failure(&self, took: Duration, now: Moment) {
+        // Ordering: Relaxed; values of their own.
+        if self.state() == BreakerState::Closed && now.as_nanos() >= self.bad_until.load(Ordering::Relaxed) {
+            self.slowest_failure.store(0, Ordering::Relaxed);
+        }
+        let took = Moment::ZERO.plus(took).as_nanos().max(1);
+        self.slowest_failure.fetch_max(took, Ordering::Relaxed);
     }
 
     /// Judges a call that was slow or failed, or that follows such calls.
@@ -127,7 +137,7 @@ impl Breaker {
             BreakerCause::Consecutive
         } else if failures >= OUTAGE_FAILURES
             && settings.outage.is_some_and(|outage| lasting >= outage)
-            && !self.locked(|inner| inner.alike.is_one_callers_fault())
+            && !self.locked(|inner| inner.alike.may_be_bad_requests())
         {
             BreakerCause::Outage
         } else {
@@ -150,12 +160,12 @@ impl Breaker {
         settings.rate_reached(counts)
     }
 
-    /// Applies the result of a probe, or without a place that of a call unlike the failed ones.
-    fn judge_probe(
+    /// Applies the result of a probe. Where only outages open the breaker, any good response counts like one, whenever its call began.
+    #[cold]
+    fn judge_recovery(
         &self,
         settings: &BreakerSettings,
-        generation: u64,
-        place: Option<&ProbePlace>,
+        permit: &Permit,
         outcome: AttemptOutcome,
         traits_of: LazyTraits<'_>,
         now: Moment,
@@ -167,24 +177,27 @@ impl Breaker {
             AttemptOutcome::Failure(_) | AttemptOutcome::Pushback(_) => CallResult::Failed,
         };
         let traits = (result != CallResult::Good && settings.is_for_outages()).then(traits_of);
+        if result == CallResult::Good && settings.is_for_outages() {
+            self.row.end();
+        }
         self.locked(|inner| {
-            let view = self.view();
-            let state = BreakerState::from_bits(view);
-            if let Some(place) = place {
-                inner.leave(place.ticket);
-            }
-            let is_present = view == generation && place.is_some();
-            // A late result still belongs to this outage.
-            let is_late = settings.is_for_outages() && state.is_outage() && generation >= inner.outage;
-            if !is_present && !is_late {
+            let state = self.state();
+            let is_probe = matches!(&permit.kind, PermitKind::Probe(place) if inner.leave(place.ticket));
+            if !(is_probe || (settings.is_for_outages() && state.is_outage())) {
                 return None;
             }
             if let Some(traits) = traits {
                 inner.alike.failed(traits);
             }
             match result {
-                CallResult::Good => inner.passed += 1,
-                _ if !is_present => return None,
+                CallResult::Good => {
+                    inner.passed += 1;
+                    // The silent probes from before it tell how the service was, and not how it is.
+                    let is_outdated =
+                        |began| began < permit.began && now.since(began) >= settings.probe_timeout;
+                    inner.probes.retain(|(_, began)| !is_outdated(*began));
+                }
+                _ if !is_probe => return None,
                 CallResult::Slow => inner.slow += 1,
                 CallResult::Failed => inner.failed += 1,
             }
@@ -214,38 +227,6 @@ impl Breaker {
             inner.passed = passed;
             change
         })
-    }
-
-    /// Applies the result of a call that an earlier state let pass. A good response ends a row of failures, and shows
-    /// that the service works.
-    #[cold]
-    fn judge_late(
-        &self,
-        settings: &BreakerSettings,
-        outcome: AttemptOutcome,
-        traits_of: LazyTraits<'_>,
-        now: Moment,
-    ) -> Option<Transition> {
-        if !settings.is_for_outages() {
-            return None;
-        }
-        match outcome {
-            AttemptOutcome::Success | AttemptOutcome::Slow => {
-                self.row.end();
-                self.locked(|inner| {
-                    (self.state() == BreakerState::Open)
-                        .then(|| self.half_open(inner, BreakerCause::Invited, now))
-                })
-            }
-            AttemptOutcome::Failure(_) => {
-                if self.state().is_outage() {
-                    let traits = traits_of();
-                    self.locked(|inner| inner.alike.failed(traits));
-                }
-                None
-            }
-            AttemptOutcome::Pushback(_) | AttemptOutcome::Ignored => None,
-        }
     }
 }
 

@@ -20,8 +20,8 @@
 //! *Trials.* A time out of service that doubles is right where every failed probe costs a client its request, and long for an
 //! endpoint that has recovered. So a request that can be repeated elsewhere may test the endpoint long before its time
 //! ([`Ejection::try_trial`]). [`EjectionSettings::trials`] successes in a row, or some seconds of nothing but successes, bring it
-//! back: so many of them also find an endpoint that fails only now and then. A failed one puts off the next trial, and the
-//! probe too, because an endpoint that fails three requests of ten would pass most probes. This at most doubles the time out
+//! back: an endpoint that fails most requests seldom has so many. A failed one puts off the next trial, and the
+//! probe too, because such an endpoint would pass some probes. This at most doubles the time out
 //! of service.
 //!
 //! *Rehearsals* do the same with copies of requests, for which no client waits, where a user asks for that
@@ -472,6 +472,16 @@ impl Ejection {
         Conclusion::Released
     }
 
+    /// Time for which a running probe keeps others away. A restarted endpoint must not stay out for as long as its first request
+    /// takes, which may be a report or a long poll.
+    #[must_use]
+    pub fn probe_timeout(&self, settings: &EjectionSettings) -> Duration {
+        match self.is_ended_by_head() {
+            true => settings.probe_timeout.min(PUT_OFF),
+            false => settings.probe_timeout,
+        }
+    }
+
     fn take_probe(self: &Arc<Self>, settings: &EjectionSettings, now: Moment) -> Option<Probe> {
         // Ordering: Relaxed throughout; `judge` finds outdated words under the lock.
         let word = self.word.load(Ordering::Relaxed);
@@ -482,7 +492,7 @@ impl Ejection {
         if now.as_nanos() < held {
             return None;
         }
-        let timeout = settings.probe_timeout.max(Duration::from_nanos(1));
+        let timeout = self.probe_timeout(settings).max(Duration::from_nanos(1));
         let deadline = now.plus(timeout).as_nanos();
         self.probe
             .compare_exchange(held, deadline, Ordering::Relaxed, Ordering::Relaxed)
@@ -736,9 +746,9 @@ impl Ejection {
     }
 }
 
-/// Successful rehearsals in a row that bring the probe forward: an endpoint that fails three requests of ten has one such
-/// row in fifty seconds.
-pub const SHADOW_PROBES: u32 = 14;
+/// Successful rehearsals in a row that bring the probe forward: an endpoint that fails seven requests of ten has one such
+/// row in four hundred tries.
+pub const SHADOW_PROBES: u32 = 5;
 
 /// Least time between the starts of two rehearsals.
 pub(crate) const SHADOW_PROBE_AFTER: Duration = Duration::from_millis(100);

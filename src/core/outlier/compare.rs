@@ -22,9 +22,6 @@ struct ComparedGroup {
     window: Sum,
     /// For each number of last attempts, how many of them failed on all members together.
     last: [u32; STRETCHES],
-    /// Number of members with enough requests for [`super::Relative`].
-    hosts: usize,
-
     /// 90th percentiles of the members' response times, sorted.
     p90: Vec<Duration>,
 }
@@ -116,24 +113,22 @@ impl Own {
 }
 
 impl ComparedGroup {
-    fn of<'a, I: IntoIterator<Item = &'a Own>>(members: I, settings: &'a OutlierSettings) -> Self {
+    fn of<'a, I: IntoIterator<Item = &'a Own>>(members: I) -> Self {
         let mut pool = Self {
             serving: 0,
             lately: Sum::default(),
             window: Sum::default(),
             last: [0; STRETCHES],
-            hosts: 0,
-
             p90: Vec::new(),
         };
         for own in members {
-            pool.add(own, settings);
+            pool.add(own);
         }
         pool.p90.sort_unstable();
         pool
     }
 
-    fn add(&mut self, own: &Own, settings: &OutlierSettings) {
+    fn add(&mut self, own: &Own) {
         self.serving += 1;
         self.lately.add(own.lately);
         self.window.add(own.standard);
@@ -141,12 +136,6 @@ impl ComparedGroup {
             for (total, failed) in (0..).zip(&mut self.last) {
                 *failed += failed_in(own.last, total);
             }
-        }
-        if settings
-            .relative
-            .is_some_and(|test| own.window.total >= test.min_requests)
-        {
-            self.hosts += 1;
         }
         self.p90
             .extend(own.view.as_ref().and_then(|view| view.quantile(LATENCY_QUANTILE)));
@@ -241,7 +230,7 @@ impl<'a> Comparison<'a> {
         Self {
             settings,
             members,
-            pool: ComparedGroup::of(known.iter().flatten(), settings),
+            pool: ComparedGroup::of(known.iter().flatten()),
             known,
             now,
         }
@@ -278,7 +267,7 @@ impl<'a> Comparison<'a> {
             .filter(works)
             .take(SAMPLE)
             .map(|(_, other)| other);
-        let pool = ComparedGroup::of(working.chain([own]), settings);
+        let pool = ComparedGroup::of(working.chain([own]));
         let lasted = stats.streak.last_failure().since(since);
         if pool.serving == 1 && !is_alone && stats.streak.failures() >= FAILING && lasted >= OUTAGE {
             stats.streak.set_shared();
@@ -288,17 +277,17 @@ impl<'a> Comparison<'a> {
         let lately = pool.lately.without(own.lately);
         if lately.total > 0 && siblings.clone().any(|(other, _)| other.has_served_since(since)) {
             stats.compare_with(lately.seen());
-            return stats.row(settings, now, |attempts| pool.others(own, attempts));
+            return stats.row(settings, |attempts| pool.others(own, attempts));
         }
         // Nothing is known of an idle sibling or standby, but it can hardly be worse than an endpoint that keeps failing everything.
         // A lone endpoint gets its finding too, so that it is reported.
         let has_untried = siblings.clone().any(|(other, _)| !other.fails_since(since));
         ((has_untried && lasted >= 2 * OUTAGE) || siblings.count() == 0)
-            .then(|| stats.row(settings, now, |_| 0.5))
+            .then(|| stats.row(settings, |_| 0.5))
             .flatten()
     }
 
-    /// Finding from a share of failures, while these go on.
+    /// Finding from failures of most requests, while these go on.
     fn in_part(&self, index: usize, own: &Own) -> Option<OutlierEvidence> {
         let Self { settings, now, .. } = *self;
         let (stats, pool) = (self.members[index].stats, &self.pool);
@@ -309,8 +298,7 @@ impl<'a> Comparison<'a> {
         {
             return None;
         }
-        in_window(settings, pool, own)
-            .or_else(|| stats.surge(settings, now, |attempts| pool.others(own, attempts)))
+        stats.surge(settings, |attempts| pool.others(own, attempts))
     }
 
     /// Finding from requests in a row that were not served, while siblings served theirs.
@@ -329,7 +317,7 @@ impl<'a> Comparison<'a> {
             0
         };
         let least = threshold(self.settings, row.trouble)?;
-        if row.count.max(stuck) < least {
+        if row.count.max(stuck) < least || (row.trouble == Trouble::Failure && !member.stats.fails_most()) {
             return None;
         }
 
@@ -346,7 +334,7 @@ impl<'a> Comparison<'a> {
             member.stats.streak.clear_unserved();
             return None;
         };
-        let (limit, _) = member.stats.limits(self.settings, self.now);
+        let limit = -self.settings.improbable.ln();
         (statistics::surprise(weight, weight, others) >= limit).then_some(OutlierEvidence::Unserved {
             trouble: row.trouble,
             count: row.all,
@@ -456,32 +444,6 @@ impl<'a> Comparison<'a> {
             others,
         })
     }
-}
-
-/// The test of [`surge`](super::EndpointStats::surge) over the whole window, which finds smaller differences than a few attempts can.
-fn in_window(settings: &OutlierSettings, pool: &ComparedGroup, own: &Own) -> Option<OutlierEvidence> {
-    let (WindowCounts { failed, total, .. }, rate) = (own.window, own.window.failure_rate());
-    let others = pool.window.without(own.standard).share();
-    if statistics::surprise(failed, total, others) < -settings.improbable.ln() {
-        return None;
-    }
-    if total >= settings.min_requests && settings.failure_rate.is_some_and(|least| rate >= least) {
-        return Some(OutlierEvidence::FailureRate {
-            failed,
-            total,
-            others,
-        });
-    }
-    let least = settings.relative?;
-    (failed >= MIN_FAILURES
-        && total >= least.min_requests
-        && pool.hosts >= least.min_hosts
-        && rate - others >= least.min_gap)
-        .then_some(OutlierEvidence::Relative {
-            failed,
-            total,
-            others,
-        })
 }
 
 /// An endpoint is slow if its p90 is far above that of the others *and* more of its responses exceed their bound than

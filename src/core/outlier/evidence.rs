@@ -129,16 +129,7 @@ pub enum OutlierEvidence {
         /// Share of failures on the other endpoints.
         others: f64,
     },
-    /// Larger share of failures than on the other endpoints, and not by chance.
-    Relative {
-        /// Failed attempts.
-        failed: u32,
-        /// All attempts.
-        total: u32,
-        /// Share of failures on the other endpoints.
-        others: f64,
-    },
-    /// More failures among the last attempts than the other endpoints' share explains.
+    /// Failures of most of the last attempts, which the other endpoints' share does not explain.
     Surge {
         /// Failed attempts.
         failed: u32,
@@ -172,7 +163,6 @@ impl OutlierEvidence {
             Self::ServerErrors { .. } => "consecutive_5xx",
             Self::Retried { .. } => "retried",
             Self::FailureRate { .. } => "ratio",
-            Self::Relative { .. } => "relative",
             Self::Surge { .. } | Self::Streak { .. } => "surge",
             Self::Unserved { .. } | Self::PartlyUnserved { .. } if self.is_silence() => "silence",
             Self::Unserved { .. } | Self::PartlyUnserved { .. } => "unserved",
@@ -226,7 +216,6 @@ impl OutlierEvidence {
             | Self::Unserved { .. }
             | Self::Retried { .. } => false,
             Self::FailureRate { .. }
-            | Self::Relative { .. }
             | Self::Surge { .. }
             | Self::PartlyUnserved { .. }
             | Self::Latency { .. } => true,
@@ -248,7 +237,6 @@ impl OutlierEvidence {
             | Self::PartlyUnserved {
                 count: failed, total, ..
             }
-            | Self::Relative { failed, total, .. }
             | Self::Surge { failed, total, .. } => f64::from(failed) / f64::from(total.max(1)),
             Self::Latency { p90, others, .. } => -others.as_secs_f64() / p90.as_secs_f64(),
         }
@@ -287,19 +275,11 @@ impl fmt::Display for OutlierEvidence {
                 total,
                 others,
             }
-            | Self::Relative {
+            | Self::Surge {
                 failed,
                 total,
                 others,
             } => of_all(f, failed, total, others),
-            Self::Surge {
-                failed,
-                total,
-                others,
-            } => {
-                f.write_str("failures have risen suddenly: ")?;
-                of_all(f, failed, total, others)
-            }
             Self::Latency {
                 p90, others, factor, ..
             } => write!(

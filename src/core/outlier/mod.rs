@@ -8,15 +8,15 @@
 //! *Failed connections* count by themselves: an endpoint that refuses three in a row is ejected, whatever the others do.
 //! *Everything after the connection* (resets, timeouts, truncated responses, statuses) is as likely to be the fault of
 //! the request, of its caller or of something that all endpoints depend on. So an endpoint pays only for what its
-//! siblings, the other endpoints of all priorities, do not do as well: failures in a row, a share of the last 64 attempts, or
-//! half of the window count against it when they would happen to the siblings once in a million
+//! siblings, the other endpoints of all priorities, do not do as well: failures in a row, or of most of the last
+//! 64 attempts, count against it when they would happen to the siblings once in a million
 //! ([`OutlierSettings::improbable`]). The siblings' share of failures is taken from the last seconds or from as many last
 //! attempts, whichever is larger: the first is exact where a part of the requests always fails, the second reacts at once
 //! when all endpoints begin to fail. An endpoint that fails everything is compared with the siblings that have worked
 //! meanwhile; if none has, its failures are forgotten when the outage ends.
 //!
 //! *What may be the nature of a request* ([`Trouble`]: an overdue response) counts if the endpoint serves no other
-//! request meanwhile, or has far more of it than its siblings.
+//! request meanwhile, or has far more of it than its siblings. Unlike a failure, it holds a worker and cannot be retried in time.
 //!
 //! *What is usually the right response* ([`Rejection`]: a 404, a 429, a stream without content) counts only if the endpoint serves nothing
 //! at all, while the siblings serve the same operations.
@@ -30,6 +30,7 @@
 //!
 //! Invariants of the automatic rules:
 //! * the last available endpoint is never ejected, and one that works in part only while fewer than [`Cap::size`] are out;
+//! * an endpoint that fails a minority of its requests is not ejected, because the others may not be able to serve those as well;
 //! * the worst go first, so the cap is spent on them;
 //! * an unwell proxy ([`crate::self_health`]) ejects no endpoint, then or later;
 //! * ignored outcomes count nowhere.
@@ -84,8 +85,6 @@ pub struct OutlierSettings {
     pub failure_rate: Option<f64>,
     /// Number of attempts in the window below which `failure_rate` is not applied.
     pub min_requests: u32,
-    /// Comparison with the shares of the others; meant to be off when `failure_rate` is.
-    pub relative: Option<Relative>,
     /// Factor by which an endpoint's p90 must exceed the median of the others'.
     pub latency_factor: Option<f64>,
     /// Length of the window for shares. A [`EndpointStats`] keeps the window it was made with.
@@ -120,7 +119,6 @@ impl Default for OutlierSettings {
             consecutive_5xx: None,
             failure_rate: Some(0.5),
             min_requests: 20,
-            relative: Some(Relative::default()),
             latency_factor: None,
             window: Duration::from_secs(30),
             improbable: 1e-6,
@@ -139,27 +137,6 @@ pub enum Standard {
     Siblings,
     /// The results of retries on other endpoints: a key decides which endpoint gets a request.
     Retries,
-}
-
-/// Condition for a share of failures that is too far above that of the others.
-#[derive(Debug, Clone, Copy, PartialEq)]
-pub struct Relative {
-    /// Least number of endpoints with enough requests for a comparison.
-    pub(crate) min_hosts: usize,
-    /// Number of attempts in the window that is enough.
-    pub(crate) min_requests: u32,
-    /// Least difference between the shares; keeps 99.0 % among 99.99 % in service.
-    pub(crate) min_gap: f64,
-}
-
-impl Default for Relative {
-    fn default() -> Self {
-        Self {
-            min_hosts: 3,
-            min_requests: 50,
-            min_gap: 0.05,
-        }
-    }
 }
 
 /// Stage at which an attempt failed.

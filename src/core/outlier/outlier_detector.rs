@@ -388,9 +388,9 @@ fn rule(
                 .eject(&settings.ejection, cause, settings.mode, now, rng)?;
             let unserved = member.stats.streak.unserved();
             member.stats.clear(now);
-            let may_pass_probes =
+            let is_by_comparison =
                 finding.is_statistical() || matches!(finding, OutlierEvidence::Streak { .. });
-            member.stats.falls(may_pass_probes, now);
+            member.stats.falls(is_by_comparison, now);
             if finding.is_silence() {
                 member.ejection.fell_silent(if unserved.count > 0 {
                     unserved.first

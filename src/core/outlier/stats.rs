@@ -252,18 +252,11 @@ impl EndpointStats {
         self.streak.failures() >= 2 && now.since(self.streak.last_failure()) < JUST_NOW
     }
 
-    /// True if the endpoint has failed lately, or is just back from an ejection for failing now and then.
+    /// True if the endpoint has failed lately.
     #[must_use]
     pub fn has_record(&self, settings: &OutlierSettings, now: Moment) -> bool {
         let has_failed = self.last.word() != 0 || self.streak.failures() > 0;
-        (has_failed && now.since(self.streak.last_failure()) < settings.lately)
-            || self.is_on_probation(settings, now)
-    }
-
-    fn is_on_probation(&self, settings: &OutlierSettings, now: Moment) -> bool {
-        // Ordering: Relaxed, as in `record` and `withhold`.
-        let back = Moment::from_nanos(self.since.load(Ordering::Relaxed));
-        self.fell.load(Ordering::Relaxed) != 0 && now.since(back) < settings.window
+        has_failed && now.since(self.streak.last_failure()) < settings.lately
     }
 
     /// Counts the success or failure of a first attempt that `began` then. True if the detector has to look.
@@ -320,8 +313,8 @@ impl EndpointStats {
         self.withheld.load(Ordering::Relaxed) == 0
             && settings.standard == Standard::Siblings
             && self
-                .row(settings, now, |_| self.others())
-                .or_else(|| self.surge(settings, now, |_| self.others()))
+                .row(settings, |_| self.others())
+                .or_else(|| self.surge(settings, |_| self.others()))
                 .is_some()
     }
 
@@ -353,12 +346,14 @@ impl EndpointStats {
         }
         let count = self.retried.fetch_add(1, Ordering::Relaxed).saturating_add(1);
         let most = settings.consecutive_gateway_errors;
-        most.is_some_and(|most| count == most.get())
+        most.is_some_and(|most| count >= most.get())
+            && self.withheld.load(Ordering::Relaxed) == 0
+            && self.fails_most()
     }
 
     /// Counts of the window.
     #[must_use]
-    pub(crate) fn counts(&self, now: Moment) -> WindowCounts {
+    pub fn counts(&self, now: Moment) -> WindowCounts {
         self.window.counts(now)
     }
 
@@ -417,20 +412,20 @@ impl EndpointStats {
         let most = settings.consecutive_gateway_errors;
         let is_retried =
             settings.standard == Standard::Retries && most.is_some_and(|most| retried >= most.get());
-        let retried = is_retried.then_some(OutlierEvidence::Retried { count: retried });
+        let retried =
+            (is_retried && self.fails_most()).then_some(OutlierEvidence::Retried { count: retried });
         self.rows().unconnected(settings, score).or(retried)
     }
 
-    /// Least surprise and least number of failures that count against the endpoint. After an ejection by
-    /// comparison the endpoint is back because a request or two succeeded, which also happens most of the time if three
-    /// requests of ten fail: for a while less evidence ejects it again.
-    pub(super) fn limits(&self, settings: &OutlierSettings, now: Moment) -> (f64, u32) {
-        let limit = -settings.improbable.ln();
-        if self.is_on_probation(settings, now) {
-            (limit * RELAPSE, MIN_RELAPSE)
-        } else {
-            (limit, MIN_FAILURES)
-        }
+    /// True unless the latest failures may be those of an endpoint that serves most of its requests. One that fails a third of them
+    /// fails five in a row every few hundred, so each earlier failure among the last attempts calls for a longer row.
+    pub(super) fn fails_most(&self) -> bool {
+        let word = self.last.word();
+        let row = word.trailing_ones();
+        let earlier = word.count_ones() - row;
+        (earlier == 0 && row > 0)
+            || row >= MIN_FAILURES + 2 * earlier
+            || (STRETCHES.iter()).any(|total| is_most(failed_in(word, *total), *total))
     }
 
     /// Finding from failures in a row, compared with the siblings: `others` returns their share of failures over that
@@ -438,10 +433,8 @@ impl EndpointStats {
     pub(super) fn row(
         &self,
         settings: &OutlierSettings,
-        now: Moment,
         others: impl Fn(u32) -> f64,
     ) -> Option<OutlierEvidence> {
-        let (limit, fewest) = self.limits(settings, now);
         let Rows {
             failed: count,
             latest,
@@ -454,9 +447,9 @@ impl EndpointStats {
             Latest::Broken | Latest::RefusedBehind => settings.consecutive_local_errors,
         };
         let is_of_kind = of_kind.is_some_and(|least| count >= least.get().min(LONGEST_ROW));
-        let others =
-            (is_of_kind || (settings.failure_rate.is_some() && count >= fewest)).then(|| others(count))?;
-        (surprise(count, count, others) >= limit).then_some(match latest {
+        let is_long = is_of_kind || (settings.failure_rate.is_some() && count >= MIN_FAILURES);
+        let others = (is_long && self.fails_most()).then(|| others(count))?;
+        (surprise(count, count, others) >= -settings.improbable.ln()).then_some(match latest {
             _ if !is_of_kind => OutlierEvidence::Streak { count, others },
             Latest::Gateway => OutlierEvidence::GatewayErrors { count, others },
             Latest::ServerError => OutlierEvidence::ServerErrors { count, others },
@@ -465,35 +458,24 @@ impl EndpointStats {
         })
     }
 
-    /// Finding from the last attempts, compared with the siblings: the most surprising of several numbers of attempts
-    /// counts.
+    /// Finding from failures of most of the last attempts, compared with the siblings.
     pub(super) fn surge(
         &self,
         settings: &OutlierSettings,
-        now: Moment,
         others: impl Fn(u32) -> f64,
     ) -> Option<OutlierEvidence> {
         settings.failure_rate?;
-        let (limit, fewest) = self.limits(settings, now);
         let word = self.last.word();
-        STRETCHES
-            .iter()
-            .copied()
-            .filter_map(|total| {
-                let failed = failed_in(word, total);
-                let others = (failed >= fewest).then(|| others(total))?;
-                let surprise = surprise(failed, total, others);
-                (surprise >= limit).then_some((
-                    surprise,
-                    OutlierEvidence::Surge {
-                        failed,
-                        total,
-                        others,
-                    },
-                ))
+        STRETCHES.into_iter().find_map(|total| {
+            let failed = failed_in(word, total);
+            let others = is_most(failed, total).then(|| others(total))?;
+            let is_surprising = surprise(failed, total, others) >= -settings.improbable.ln();
+            is_surprising.then_some(OutlierEvidence::Surge {
+                failed,
+                total,
+                others,
             })
-            .max_by(|(a, _), (b, _)| a.total_cmp(b))
-            .map(|(_, finding)| finding)
+        })
     }
 
     /// Last attempts as a standard for others, the newest in bit 0; a failure is 1. The present streak is in it with the
@@ -689,12 +671,15 @@ const LONGEST_ROW: u32 = ROW as u32;
 /// Numbers of last attempts in which failures are counted.
 const STRETCHES: [u32; 3] = [16, 32, 64];
 
-/// Least number of failures that count if they are not in a row.
+/// Least number of failures or overdue responses that count, unless a setting for their kind has another.
 pub(super) const MIN_FAILURES: u32 = 5;
 
-/// Share of the usual surprise, and number of failures, that are enough soon after a return.
-const RELAPSE: f64 = 0.3;
-const MIN_RELAPSE: u32 = 4;
+/// True if so many of `total` attempts are a majority beyond chance. Where a third of them fail, failures get this far ahead of
+/// successes about once in a million attempts.
+const fn is_most(failed: u32, total: u32) -> bool {
+    const LEAD: u32 = 16;
+    failed >= total.saturating_sub(failed).saturating_add(LEAD)
+}
 
 #[cfg(loom)]
 mod loom_tests {

@@ -254,7 +254,6 @@ fn rows_that_are_switched_off_or_too_short_say_nothing() {
     let patient = OutlierSettings {
         consecutive_gateway_errors: NonZeroU32::new(30),
         failure_rate: None,
-        relative: None,
         ..OutlierSettings::default()
     };
     let mut fleet = Fleet::new(3);
@@ -342,7 +341,7 @@ fn where_a_key_decides_only_what_went_well_elsewhere_is_held_against_anybody() {
     assert!(!stats.retried(&settings, false), "it fails elsewhere too");
     assert_eq!(well(4), 0);
     assert!(!stats.record(&settings, SUCCESS, FailureStage::Other, at(3), at(3)));
-    assert_eq!(well(6), 1, "one is told");
+    assert_eq!(well(5), 1, "the fifth is told");
     let verdict = fleet
         .judge_suspect(&settings, 1, Score::WELL, at(3))
         .expect("a verdict");
@@ -434,53 +433,23 @@ fn a_row_is_forgotten_with_its_window() {
 }
 
 #[test]
-fn half_of_twenty_attempts_are_too_many() {
+fn half_of_the_attempts_are_not_enough_but_a_clear_majority_is() {
     let settings = by_share();
     let mut fleet = Fleet::new(2);
-    fleet.feed(1, 0, 40, at(10));
-    fleet.feed(0, 9, 19, at(10));
+    fleet.feed(1, 0, 400, at(10));
+    fleet.feed(0, 200, 400, at(10));
     assert!(fleet.sweep(&settings, at(20)).verdicts.is_empty());
-    fleet.feed(0, 1, 1, at(30));
+    fleet.feed(0, 48, 64, at(30));
     let report = fleet.sweep(&settings, at(40));
-    assert_eq!(report.verdicts.len(), 1);
-    assert_eq!(
-        report.verdicts[0].finding,
-        OutlierEvidence::FailureRate {
-            failed: 10,
-            total: 20,
-            others: 1.0 / 42.0
-        }
-    );
+    let [verdict] = report.verdicts[..] else {
+        panic!("{report:?}");
+    };
+    assert_eq!((verdict.index, verdict.finding.detector()), (0, "surge"));
     assert_eq!(
         fleet.hosts[0].0.counts(at(40)).total,
         0,
         "it starts anew when it returns"
     );
-}
-
-#[test]
-fn scenario_12_one_of_three_at_half_is_found_at_fifty_requests() {
-    let settings = OutlierSettings {
-        failure_rate: None,
-        ..by_share()
-    };
-    let mut fleet = Fleet::new(3);
-    for host in 1..3 {
-        fleet.feed(host, 0, 50, at(10));
-    }
-    fleet.feed(0, 24, 49, at(10));
-    assert!(
-        fleet.sweep(&settings, at(20)).verdicts.is_empty(),
-        "49 are not enough"
-    );
-    fleet.feed(0, 1, 1, at(25));
-    let report = fleet.sweep(&settings, at(30));
-    let [verdict] = report.verdicts[..] else {
-        panic!("{report:?}");
-    };
-    assert_eq!((verdict.index, verdict.finding.detector()), (0, "relative"));
-    assert!(matches!(verdict.ruling, EjectionDecision::Ejected(_)));
-    assert!(report.correlated.is_none());
 }
 
 #[test]
@@ -534,7 +503,7 @@ fn scenario_13_those_that_fail_one_after_the_other_are_stopped_too() {
     for host in 0..6 {
         let now = at(1000 + host as u64 * 2000);
         (0..10).for_each(|other| fleet.feed(other, 0, 20, now));
-        fleet.feed(host, 20, 20, now);
+        fleet.feed(host, 30, 30, now);
         fleet.feed(host, 0, 1, now);
         raised |= fleet.sweep(&settings, now).correlated.is_some();
     }
@@ -625,7 +594,6 @@ fn scenario_14_what_others_took_out_counts_as_missing() {
 fn the_cap_is_spent_on_the_worst() {
     let settings = OutlierSettings {
         max_ejection_percent: 0.2,
-        relative: None,
         ..by_share()
     };
     let mut fleet = Fleet::new(10);
@@ -665,11 +633,25 @@ fn a_surge_is_seen_at_once_however_good_the_past_was() {
         "six in a row"
     );
     let mut lengths: Vec<u32> = (0..99)
-        .filter_map(|seed| ejected_after(800, [0.3, 0.0, 0.0], 500, seed))
+        .filter_map(|seed| ejected_after(800, [0.7, 0.0, 0.0], 500, seed))
         .collect();
     lengths.sort_unstable();
-    assert_eq!(lengths.len(), 99, "three in ten are always found");
-    assert!(lengths[49] < 30, "{}", lengths[49]);
+    assert_eq!(lengths.len(), 99, "seven in ten are always found");
+    assert!(lengths[49] < 40, "{}", lengths[49]);
+}
+
+#[test]
+fn an_endpoint_that_serves_most_requests_stays() {
+    for share in [0.05, 0.2, 0.3] {
+        let found: Vec<_> = (0..50)
+            .filter_map(|seed| ejected_after(800, [share, 0.0, 0.0], 5_000, seed))
+            .collect();
+        // A fault whose first five requests all fail cannot be told from a total one.
+        assert!(
+            found.len() <= 1 && found.iter().all(|round| *round < 20),
+            "{share}: {found:?}"
+        );
+    }
 }
 
 #[test]
@@ -882,7 +864,7 @@ fn a_changed_window_keeps_the_rows() {
 
 #[test]
 fn findings_say_their_numbers() {
-    let finding = OutlierEvidence::Relative {
+    let finding = OutlierEvidence::Surge {
         failed: 25,
         total: 50,
         others: 0.0012,

@@ -31,8 +31,6 @@ pub struct GrowingQueue {
     pub took: Duration,
     /// Normal response time of its operation.
     pub normal: Duration,
-    /// Estimated number of workers of each endpoint.
-    pub workers: u32,
 }
 
 /// The unusually slow responses of a service since they began to get ever slower.
@@ -51,7 +49,7 @@ impl Growth {
     pub(super) fn after(
         before: Option<Self>,
         (took, ahead): (Duration, u32),
-        (normal, workers): (Duration, u32),
+        normal: Duration,
         now: Moment,
     ) -> Self {
         // A tenth allows for noise.
@@ -69,7 +67,6 @@ impl Growth {
                 since: first.at,
                 took,
                 normal,
-                workers,
             },
             updated: now,
         }

@@ -127,7 +127,6 @@ pub(super) struct Episode {
     patience: Patience,
     /// Requests per second that clients sent when it began.
     offered: f32,
-    workers: u32,
     /// Least limit, which is the number of endpoints.
     floor: u32,
     /// Slots in use, the oldest first.
@@ -148,7 +147,6 @@ impl Episode {
             stage: Stage::Draining(Draining::new(service, patience.mean, offered, now)),
             patience,
             offered,
-            workers: service.normal.workers(),
             floor: 1,
             slots: BTreeSet::new(),
             last_slot: 0,
@@ -355,7 +353,6 @@ impl Episode {
             patience: self.patience.mean,
             served: self.served.per_second(measured_since, now),
             shed: self.shed.per_second(self.since, now),
-            workers: self.workers,
         }
     }
 

@@ -204,8 +204,6 @@ pub struct Report {
     pub served: f32,
     /// Requests per second that were shed, or whose clients left the queue.
     pub shed: f32,
-    /// Estimated number of workers of each endpoint.
-    pub workers: u32,
 }
 
 impl Protection {

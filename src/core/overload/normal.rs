@@ -31,10 +31,6 @@ pub(super) struct Normal {
     time: f32,
     /// Usual number of requests that are ahead of one at its endpoint.
     concurrency: f32,
-    /// Response time without a queue, in seconds. It is the normal one, unless the last request with few others ahead was slow.
-    unqueued: f32,
-    /// The most requests that an endpoint has lately had while one of them took no longer than that.
-    most_unqueued: f32,
     first_response: Option<Moment>,
     updated: Moment,
 }
@@ -75,13 +71,6 @@ impl Normal {
         (self.recent_ahead + 1.0) / self.recent.max(1e-4)
     }
 
-    /// Estimated number of workers of one endpoint that has a queue. The throughput suggests too few if the service has become
-    /// slower, or if slower operations share its workers, and a limit that is too low would cost capacity.
-    pub(super) fn workers(&self) -> u32 {
-        let by_throughput = self.throughput() * self.time;
-        by_throughput.max(self.most_unqueued).round().max(1.0) as u32
-    }
-
     pub(super) fn learn(&mut self, took: Duration, ahead: u32, now: Moment) {
         let took = took.as_secs_f32();
         let drift = now.since(self.updated).min(MEMORY).div_duration_f32(MEMORY).exp();
@@ -100,18 +89,6 @@ impl Normal {
             true => self.concurrency.max(ahead as f32),
             false => (ahead as f32).clamp(self.concurrency / drift, self.concurrency.max(1.0) * drift),
         };
-        if self.copes_with(ahead) {
-            let behind_others = self.time * ((ahead as f32 + 1.0) / self.concurrency.max(1.0)).max(1.0);
-            self.unqueued = if took > 1.5 * behind_others {
-                took
-            } else {
-                self.time
-            };
-        }
-        self.most_unqueued /= drift;
-        if took <= 1.02 * self.unqueued {
-            self.most_unqueued = self.most_unqueued.max(ahead as f32 + 1.0);
-        }
         self.updated = now;
     }
 }

@@ -79,12 +79,7 @@ impl State {
             // The queue is in the proxy now, and the overload is reported instead.
             self.growth = None;
         } else if is_slow && !normal.copes_with(ahead) {
-            self.growth = Some(Growth::after(
-                self.growth,
-                (took, ahead),
-                (time, normal.workers()),
-                now,
-            ));
+            self.growth = Some(Growth::after(self.growth, (took, ahead), time, now));
         }
     }
 

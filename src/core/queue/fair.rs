@@ -98,18 +98,22 @@ impl Shares {
         held_back.load(Ordering::Relaxed) && held_back.swap(false, Ordering::Relaxed)
     }
 
-    /// The rank of a waiting request, of which the lowest is served first. None if it is held back.
+    /// The [`weight`](Shares::weight) of a waiting request, or none if its operation is held back.
     #[must_use]
     pub fn rank(&self, flow: Flow) -> Option<u32> {
+        let is_held_back = self.held_back[usize::from(flow.operation)].load(Ordering::Relaxed);
+        (!is_held_back).then(|| self.weight(flow))
+    }
+
+    /// A measure of the slots that a flow holds. The waiting request with the lowest is served first.
+    #[must_use]
+    pub fn weight(&self, flow: Flow) -> u32 {
         let (operation, caller) = (usize::from(flow.operation), usize::from(flow.caller));
-        if self.held_back[operation].load(Ordering::Relaxed) {
-            return None;
-        }
         let held =
             self.operations[operation].load(Ordering::Relaxed) + self.callers[caller].load(Ordering::Relaxed);
         let was_last = self.last_operation.load(Ordering::Relaxed) == u32::from(flow.operation);
         let was_last_caller = self.last_caller.load(Ordering::Relaxed) == u32::from(flow.caller);
-        Some(3 * held + u32::from(was_last) + u32::from(was_last_caller))
+        3 * held + u32::from(was_last) + u32::from(was_last_caller)
     }
 
     /// The slots in use, for a report.
@@ -213,12 +217,6 @@ mod tests {
         for light in [flow("/page", 1), flow("/report", 2)] {
             let mut line = line(&[heavy, light, heavy].map(|flow| (flow, Priority::Normal)));
             assert_eq!(next(&mut line, &shares), Some(light));
-            line.set_fifo(true);
-            assert_eq!(
-                next(&mut line, &shares),
-                Some(heavy),
-                "an explicit order of arrival"
-            );
         }
         let mut line = line(&[(flow("/page", 2), Priority::Normal), (heavy, Priority::High)]);
         assert_eq!(next(&mut line, &shares), Some(heavy), "priorities come first");

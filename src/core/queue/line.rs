@@ -10,6 +10,7 @@
 //! [`Line::next`] returns for as long as none joins or leaves.
 
 use crate::moment::Moment;
+use crate::queue::order::Fate;
 use crate::queue::{Queue, Ticket};
 use crate::shed::Priority;
 use crate::sync::{AtomicU32, Ordering, fence};
@@ -106,11 +107,20 @@ impl<T> Line<T> {
         }
     }
 
-    /// Keeps the order of arrival within each class, however long the line stands.
-    pub fn set_fifo(&mut self, is_fifo: bool) {
-        for queue in &mut self.classes {
-            queue.is_fifo = is_fifo;
-        }
+    /// Learns how a request that joined at `since` has ended.
+    pub fn record(&mut self, class: Priority, fate: Fate, since: Moment, now: Moment) {
+        self.classes[class as usize].record(fate, since, now);
+    }
+
+    /// True if waiting requests are being lost, so that the newest is served first.
+    #[must_use]
+    pub fn is_overloaded(&self) -> bool {
+        self.classes.iter().any(Queue::is_overloaded)
+    }
+
+    /// Serves the newest request of a class first, until none of that class waits.
+    pub const fn serve_newest_first(&mut self, class: Priority) {
+        self.classes[class as usize].serve_newest_first();
     }
 
     /// Number of waiting requests.
@@ -151,7 +161,7 @@ impl<T> Line<T> {
                 Some(_) | None => return Err(handle),
             }
         }
-        let ticket = self.classes[class as usize].push(handle, until, capacity, now)?;
+        let ticket = self.classes[class as usize].push(handle, until, capacity)?;
         Ok(Spot { class, ticket })
     }
 

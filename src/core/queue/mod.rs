@@ -1,26 +1,25 @@
 //! The queue of requests that wait for a place under a [limit](crate::limit).
 //!
-//! [`Queue`] is the order in which requests wait. First come, first served is fair as long as every request is served in
-//! the end. When the queue has not been empty for [`STANDING`], it is no longer a buffer for bursts but a delay that all
-//! requests pay: then the youngest is served first, because its client most probably still waits ("Fail at Scale", ACM Queue
-//! 13(8), 2015). A written `queue_timeout` keeps the order of arrival.
+//! [`Queue`] holds the requests of one priority, and [`order`] decides at which end it is served.
 //!
 //! Invariant: every handle that was pushed comes out exactly once, served, late or removed.
 
 pub mod fair;
 pub mod line;
+pub mod order;
 
 use std::{collections::VecDeque, time::Duration};
 
+use self::order::{Fate, Order};
 use crate::{deadline::Deadline, moment::Moment};
 
-/// Time until which a request may wait for a place: `queue_timeout`, but no longer than a quarter of the time to the
-/// deadline, so that the rest suffices for a response.
+/// Time until which a request may wait for a place: `queue_timeout`, but the last quarter of the time to the deadline is left for
+/// the response.
 #[must_use]
 pub fn wait_until(queue_timeout: Duration, deadline: Deadline, now: Moment) -> Moment {
     let longest = deadline
         .left(now)
-        .map_or(queue_timeout, |left| queue_timeout.min(left / 4));
+        .map_or(queue_timeout, |left| queue_timeout.min(left - left / 4));
     now.plus(longest)
 }
 
@@ -30,10 +29,7 @@ pub struct Queue<T> {
     /// Oldest first, with ascending tickets.
     waiting: VecDeque<WaitingRequest<T>>,
     next: u64,
-    /// Time at which the queue was last empty; meaningless while it is.
-    began: Moment,
-    /// The order of arrival always holds.
-    pub(crate) is_fifo: bool,
+    order: Order,
 }
 
 #[derive(Debug)]
@@ -65,8 +61,7 @@ impl<T> Queue<T> {
         Self {
             waiting: VecDeque::new(),
             next: 0,
-            began: Moment::ZERO,
-            is_fifo: false,
+            order: Order::INITIAL,
         }
     }
 
@@ -82,10 +77,19 @@ impl<T> Queue<T> {
         self.waiting.is_empty()
     }
 
-    /// True if the queue has not been empty for [`STANDING`]: then it serves the youngest request first.
-    #[must_use]
-    pub(crate) fn is_standing(&self, now: Moment) -> bool {
-        !self.is_fifo && !self.is_empty() && now.since(self.began) >= STANDING
+    /// Learns how a request that joined at `since` has ended.
+    pub(crate) fn record(&mut self, fate: Fate, since: Moment, now: Moment) {
+        self.order = self.order.after(fate, since, now);
+    }
+
+    /// True if requests wait, and the newest is served first.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        !self.is_empty() && matches!(self.order, Order::NewestFirst { .. })
+    }
+
+    /// Serves the newest request first, until the queue is empty.
+    pub(crate) const fn serve_newest_first(&mut self) {
+        self.order = Order::NEWEST_FIRST;
     }
 
     /// Adds a request that waits until `until`. The ticket serves [`Queue::remove`].
@@ -93,19 +97,13 @@ impl<T> Queue<T> {
     /// # Errors
     /// Returns the handle if `capacity` requests wait already. Those whose time is over count until they are removed, so
     /// call [`Queue::expire`] before refusing a request.
-    pub(crate) fn push(
-        &mut self,
-        handle: T,
-        until: Moment,
-        capacity: usize,
-        now: Moment,
-    ) -> Result<Ticket, T> {
+    pub(crate) fn push(&mut self, handle: T, until: Moment, capacity: usize) -> Result<Ticket, T> {
         if self.waiting.len() >= capacity {
             return Err(handle);
         }
 
         if self.is_empty() {
-            self.began = now;
+            self.order = Order::INITIAL;
         }
         let ticket = self.next;
         self.next += 1;
@@ -120,26 +118,25 @@ impl<T> Queue<T> {
         })
     }
 
-    /// The request to be served now, without removing it: the one with the lowest rank and, among equals, the oldest, or the
-    /// youngest if the queue stands. One without a rank is passed over. If the order of arrival has to be kept, all ranks are
-    /// equal. Requests found on the way whose time is over go to `late`.
+    /// The request to be served now, without removing it: the one with the lowest rank and, among equals, the first in the present
+    /// [`Order`]. One without a rank is passed over. Requests found on the way whose time is over go to `late`.
     pub(crate) fn front(
         &mut self,
         now: Moment,
         late: impl FnMut(T),
         rank: impl Fn(&T) -> Option<u32>,
     ) -> Option<(Ticket, &T)> {
-        let standing = self.is_standing(now);
-        self.drop_late(standing, now, late);
+        let from_newest = self.is_overloaded();
+        self.drop_late(from_newest, now, late);
         let len = self.waiting.len();
         let mut best: Option<(u32, &WaitingRequest<T>)> = None;
         for step in 0..len.min(MOST_RANKED) {
-            let waiting = &self.waiting[if standing { len - 1 - step } else { step }];
+            let waiting = &self.waiting[if from_newest { len - 1 - step } else { step }];
             if let Some(rank) = rank(&waiting.handle).filter(|_| waiting.until > now)
                 && best.is_none_or(|(lowest, _)| rank < lowest)
             {
                 best = Some((rank, waiting));
-                if self.is_fifo || rank == 0 {
+                if rank == 0 {
                     break;
                 }
             }
@@ -160,14 +157,14 @@ impl<T> Queue<T> {
         let (index, highest) = ranks
             .enumerate()
             .min_by_key(|(_, rank)| std::cmp::Reverse(*rank))?;
-        let removed = (highest > rank_of_newcomer && !self.is_fifo).then(|| self.waiting.remove(index));
+        let removed = (highest > rank_of_newcomer).then(|| self.waiting.remove(index));
         Some(removed??.handle)
     }
 
     /// Removes the next request to be served, as long as its time is over.
-    fn drop_late(&mut self, standing: bool, now: Moment, mut late: impl FnMut(T)) {
+    fn drop_late(&mut self, from_newest: bool, now: Moment, mut late: impl FnMut(T)) {
         let is_late = |waiting: &mut WaitingRequest<T>| waiting.until <= now;
-        while let Some(waiting) = if standing {
+        while let Some(waiting) = if from_newest {
             self.waiting.pop_back_if(is_late)
         } else {
             self.waiting.pop_front_if(is_late)
@@ -212,9 +209,6 @@ impl<T> Default for Queue<T> {
     }
 }
 
-/// Time without an empty moment after which a queue stands, that is, no longer buffers a burst.
-pub(crate) const STANDING: Duration = Duration::from_millis(100);
-
 /// Number of waiting requests whose ranks are compared, so that a very long queue costs no more than an ordinary one.
 const MOST_RANKED: usize = 1024;
 
@@ -228,8 +222,8 @@ mod tests {
         Moment::ZERO.plus(Duration::from_millis(millis))
     }
 
-    fn push(queue: &mut Queue<u32>, who: u32, until: u64, now: u64) -> Ticket {
-        queue.push(who, at(until), 10, at(now)).unwrap()
+    fn push(queue: &mut Queue<u32>, who: u32, until: u64) -> Ticket {
+        queue.push(who, at(until), 10).unwrap()
     }
 
     fn pop(queue: &mut Queue<u32>, now: u64) -> (Option<u32>, Vec<u32>) {
@@ -240,91 +234,51 @@ mod tests {
     }
 
     #[test]
-    fn waiting_takes_a_quarter_of_what_is_left_at_most() {
+    fn waiting_leaves_a_quarter_of_the_time_for_the_response() {
         let second = Duration::from_secs(1);
         assert_eq!(wait_until(second, Deadline::NEVER, at(5)), at(1005));
-        assert_eq!(wait_until(second, Deadline::after(at(5), second), at(5)), at(255));
+        assert_eq!(wait_until(second, Deadline::after(at(5), second), at(5)), at(755));
         assert_eq!(wait_until(second, Deadline::at(at(1)), at(5)), at(5));
     }
 
     #[test]
-    fn a_burst_is_served_in_order() {
+    fn a_burst_is_served_in_order_however_long_it_takes() {
         let mut queue = Queue::new();
         for who in 0..3 {
-            push(&mut queue, who, 1000, 0);
+            push(&mut queue, who, 15_000);
         }
         assert_eq!(pop(&mut queue, 99), (Some(0), vec![]));
-        assert_eq!(pop(&mut queue, 99), (Some(1), vec![]));
+        assert_eq!(pop(&mut queue, 14_000), (Some(1), vec![]));
     }
 
     #[test]
-    fn a_standing_queue_serves_the_youngest_first() {
+    fn late_requests_are_in_nobodys_way_at_either_end() {
         let mut queue = Queue::new();
-        for who in 0..3 {
-            push(&mut queue, who, 1000, u64::from(who));
+        for (who, until) in [(0, 50), (1, 1000), (2, 1000), (3, 1000), (4, 50)] {
+            push(&mut queue, who, until);
         }
-        assert!(!queue.is_standing(at(99)));
-        assert!(queue.is_standing(at(100)));
-        push(&mut queue, 3, 1000, 101);
-        assert_eq!(pop(&mut queue, 102), (Some(3), vec![]));
-        assert_eq!(pop(&mut queue, 102), (Some(2), vec![]));
+        assert_eq!(pop(&mut queue, 50), (Some(1), vec![0]));
+        queue.serve_newest_first();
+        assert_eq!(pop(&mut queue, 50), (Some(3), vec![4]));
     }
 
     #[test]
-    fn newcomers_of_a_standing_queue_keep_their_own_time() {
+    fn an_empty_moment_restores_the_order_of_arrival() {
         let mut queue = Queue::new();
-        push(&mut queue, 0, 1000, 0);
-        push(&mut queue, 1, 1000, 200);
-        push(&mut queue, 2, 203, 200);
-        assert_eq!(
-            queue.waiting.iter().map(|waiting| waiting.until).min(),
-            Some(at(203))
-        );
-        assert_eq!(pop(&mut queue, 205), (Some(1), vec![2]));
-        push(&mut queue, 3, 1000, 205);
-        queue.is_fifo = true;
-        assert_eq!(pop(&mut queue, 206), (Some(0), vec![]));
-    }
-
-    #[test]
-    fn the_front_is_the_one_that_would_be_served() {
-        let mut queue = Queue::new();
-        push(&mut queue, 0, 50, 0);
-        let first = push(&mut queue, 1, 1000, 0);
-        let last = push(&mut queue, 2, 1000, 0);
-        let front = |queue: &mut Queue<u32>, now| {
-            queue
-                .front(at(now), drop, |_| Some(0))
-                .map(|(ticket, who)| (ticket, *who))
-        };
-        assert_eq!(front(&mut queue, 49).map(|(_, who)| who), Some(0));
-        assert_eq!(
-            front(&mut queue, 50),
-            Some((first, 1)),
-            "late ones are in nobody's way"
-        );
-        assert_eq!(front(&mut queue, 100), Some((last, 2)), "it stands");
-        assert_eq!(queue.len(), 2);
-        assert_eq!(pop(&mut queue, 100), (Some(2), vec![]));
-        assert_eq!(first.until(), at(1000));
-    }
-
-    #[test]
-    fn an_empty_moment_ends_the_standing() {
-        let mut queue = Queue::new();
-        let ticket = push(&mut queue, 0, 1000, 0);
+        let ticket = push(&mut queue, 0, 1000);
+        queue.serve_newest_first();
         assert_eq!(queue.remove(ticket), Some(0));
-        push(&mut queue, 1, 1000, 100);
-        push(&mut queue, 2, 1000, 150);
+        push(&mut queue, 1, 1000);
+        push(&mut queue, 2, 1000);
         assert_eq!(pop(&mut queue, 199), (Some(1), vec![]));
     }
 
     #[test]
     fn a_full_queue_gives_the_handle_back() {
         let mut queue = Queue::new();
-        push(&mut queue, 0, 10, 0);
-        assert_eq!(queue.push(1, at(10), 1, at(0)), Err(1));
-        assert_eq!(queue.push(1, at(10), 0, at(0)), Err(1));
+        push(&mut queue, 0, 10);
+        assert_eq!(queue.push(1, at(10), 1), Err(1));
+        assert_eq!(queue.push(1, at(10), 0), Err(1));
         let mut late = Vec::new();
         queue.expire(at(10), |who| late.push(who));
         assert_eq!((late, queue.is_empty()), (vec![0], true));
@@ -333,7 +287,7 @@ mod tests {
     #[test]
     fn one_who_left_is_not_served() {
         let mut queue = Queue::new();
-        let tickets: Vec<_> = (0..3).map(|who| push(&mut queue, who, 1000, 0)).collect();
+        let tickets: Vec<_> = (0..3).map(|who| push(&mut queue, who, 1000)).collect();
         assert_eq!(queue.remove(tickets[1]), Some(1));
         assert_eq!(queue.remove(tickets[1]), None);
         assert_eq!(pop(&mut queue, 1), (Some(0), vec![]));
@@ -372,7 +326,7 @@ mod tests {
                 match step {
                     Step::Push(patience) => {
                         let who = untils.len() as u32;
-                        if let Ok(ticket) = queue.push(who, at(now + patience), 8, at(now)) {
+                        if let Ok(ticket) = queue.push(who, at(now + patience), 8) {
                             untils.push(now + patience);
                             tickets.push(ticket);
                         } else {

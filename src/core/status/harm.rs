@@ -26,7 +26,7 @@ pub enum Harm {
     LinkLeadsOut,
     /// A cached response in place of an error.
     StaleResponse,
-    /// A response that was not stored, on a route whose cache has never stored one.
+    /// A response that was not stored, on a route whose cache has never stored one or is passed by most requests.
     NothingCached,
 }
 
@@ -112,9 +112,9 @@ impl Harm {
             Self::NothingCached => {
                 // The remedy depends on the reason, so the detail has both.
                 let (why, you) = detail.split_once('\n').unwrap_or((detail, ""));
-                new("cache_unused", Impact::Later, "has a cache that stores nothing")
+                new("cache_unused", Impact::Later, "is hardly using its cache")
                     .why(why)
-                    .does("Forwards every request to the service.")
+                    .does("Forwards these requests to the service.")
                     .you(you)
             }
         }

@@ -30,14 +30,14 @@ pub enum PostgresTrouble {
     IdleTimeout,
     /// The reads of a listener seldom find a replica in time.
     Behind,
-    /// Sessions commit asynchronously, which other proxies cannot know.
-    Asynchronous,
     /// Transactions have got no connection of a pool in time.
     PoolFull,
     /// They wait long for one.
     PoolWait,
     /// More sessions are bound than their pool has connections.
     PoolBound,
+    /// The server is full, so further pinned sessions are refused.
+    PoolPinned,
     /// A pool opens far more connections than its clients do.
     PoolLogins,
     /// The logins of a role are relayed, so its sessions bypass the pool.
@@ -126,13 +126,8 @@ impl PostgresTrouble {
                 "postgres_behind",
                 format!("Most reads on listener {subject} stay on the primary of {cluster}"),
                 "Sends a read to a replica only if the replica catches up in time.",
-                "Find out why the replicas lag, or raise `wait_for_replica` or `max_staleness` in `consistency`.".to_owned(),
-            ),
-            Self::Asynchronous => (
-                "postgres_asynchronous",
-                format!("Reads through other proxies can miss commits on {cluster}"),
-                "Makes sure that reads through this proxy see those commits.",
-                format!("If you use more than one proxy, run: ALTER ROLE {subject} SET synchronous_commit = off"),
+                "Find out why the replicas lag, or raise `wait_for_replica` or `max_staleness` in `consistency`. If they do \
+                 not lag, they are waiting for WAL that the primary has not flushed, and a lower wal_writer_delay may help.".to_owned(),
             ),
             Self::PoolFull => (
                 "postgres_pool_full",
@@ -153,6 +148,13 @@ impl PostgresTrouble {
                 "Run `bellwether sessions` to see what pins each session. Have the application \
                  release that after use, or leave room for these sessions in max_connections. If the \
                  proxy has just started or a migration has just run, this ends once the catalog has been read.".to_owned(),
+            ),
+            Self::PoolPinned => (
+                "postgres_pool_pinned",
+                format!("{cluster} has no connections left for more pinned sessions of {subject}"),
+                "Keeps the pool's last connections for the other sessions, and so refuses to pin more with error 53300.",
+                "Have the application release what pins its sessions, or raise the server's connection limit. \
+                 `bellwether sessions` lists them. A larger `pool.size` does not help.".to_owned(),
             ),
             Self::PoolLogins => (
                 "postgres_pool_logins",
@@ -190,9 +192,8 @@ impl PostgresTrouble {
             | Self::Volatile
             | Self::IdleTimeout
             | Self::PoolBound
-            | Self::PoolUnused
-            | Self::Asynchronous => Impact::Later,
-            Self::Full | Self::PoolFull | Self::WrittenPassword => Impact::Refusing,
+            | Self::PoolUnused => Impact::Later,
+            Self::Full | Self::PoolFull | Self::PoolPinned | Self::WrittenPassword => Impact::Refusing,
             Self::PoolWait => Impact::Waiting,
             Self::Catalog
             | Self::Replica

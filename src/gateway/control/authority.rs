@@ -45,14 +45,22 @@ impl ResolvesServerCert for ByName {
 }
 
 /// `for_webhooks` answers clients that ask for the name `service`.
-pub(super) fn acceptor(for_pods: &Authority, for_webhooks: Option<&Authority>, service: &str) -> TlsAcceptor {
+pub(super) fn acceptor(
+    for_pods: &Authority,
+    for_webhooks: Option<&Authority>,
+    service: &str,
+) -> Result<TlsAcceptor> {
     let certificates = ByName {
         for_pods: Arc::clone(&for_pods.server),
         for_webhooks: for_webhooks.map(|authority| Arc::clone(&authority.server)),
         service: service.to_owned(),
     };
-    let config = rustls::ServerConfig::builder().with_no_client_auth();
-    Arc::new(config.with_cert_resolver(Arc::new(certificates))).into()
+    let config =
+        rustls::ServerConfig::builder_with_provider(rustls::crypto::aws_lc_rs::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .context("cannot set up TLS")?
+            .with_no_client_auth();
+    Ok(Arc::new(config.with_cert_resolver(Arc::new(certificates))).into())
 }
 
 pub(super) async fn load_or_create(

@@ -132,7 +132,7 @@ async fn control(client: kube::Client, options: &Options, election: &Election) -
         }
         false => None,
     };
-    let tls = authority::acceptor(&authority, for_webhooks.as_ref(), &service);
+    let tls = authority::acceptor(&authority, for_webhooks.as_ref(), &service)?;
     let health = Arc::new(Health::new());
     let mesh = options
         .mesh

@@ -29,7 +29,25 @@ impl Databases {
             has_keys: report.and_then(|report| report.facts.has_keys),
             origin: report.and_then(Report::origin),
             is_behind_replica: server.replica_ahead.is_some(),
+            is_fenced: report.is_some_and(|report| report.facts.is_fenced),
+            has_no_source: report
+                .is_some_and(|report| report.facts.server_id.is_some() && report.facts.source_id.is_none()),
+            replicas: report.map_or(0, |report| self.replicas(key, report)),
             is_managed: self.settings.has_patroni,
+            confirms_lock: server.confirms_lock,
+        }
+    }
+
+    /// The number of servers that replicate directly from this one. With MySQL, only they know that.
+    fn replicas(&self, key: u64, source: &Report) -> usize {
+        let is_fed = |other: &&Report| !other.is_primary && other.facts.source_id == source.facts.server_id;
+        match source.facts.server_id {
+            Some(_) => self
+                .rivals(key)
+                .filter_map(Server::current)
+                .filter(is_fed)
+                .count(),
+            None => source.facts.senders,
         }
     }
 
@@ -67,15 +85,21 @@ impl Databases {
             return;
         };
         let is_running_leader = self.standing(server) == Standing::Leader && !server.has_restarted;
-        let found = if own.is_primary && !is_running_leader && !self.is_leader_named() {
-            self.replica_ahead_of(key, own)
-        } else {
-            None
-        };
+        let found =
+            if own.is_primary && !is_running_leader && !self.is_leader_named() && !self.is_foreign(server) {
+                self.replica_ahead_of(key, own)
+            } else {
+                None
+            };
         if let Some(server) = self.servers.get_mut(&key) {
             server.turn.is_urgent |= found == Some(ReplicaAhead::Possibly);
             server.replica_ahead = found;
         }
+    }
+
+    fn is_foreign(&self, server: &Server) -> bool {
+        let view = &self.leadership.group.snapshot().view;
+        (self.member(server).and_then(|member| view.member(member))).is_some_and(|known| known.foreign)
     }
 
     fn replica_ahead_of(&self, key: u64, primary: &Report) -> Option<ReplicaAhead> {
@@ -87,8 +111,10 @@ impl Databases {
             return Some(known.clone());
         }
         let others = self.reports_beside(key);
+        // The data of another cluster, or of a server that has lost against the leader, is no reason to doubt a primary.
         let replicas = self
             .rivals(key)
+            .filter(|other| !self.is_excluded(other) && !self.is_foreign(other))
             .filter_map(|other| Some((other, other.current()?)));
         let (replica, report) = replicas
             .filter(|(_, report)| !report.is_primary && others.is_ahead(report, primary))

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bellwether_consistency::group::succession::Standing;
+use bellwether_consistency::group::succession::{Exclusion, Standing};
 use bellwether_consistency::group::{GroupPhase, Member};
 use bellwether_core::status::SourceTrouble;
 use bellwether_core::{Moment, Prng};
@@ -43,10 +43,6 @@ use bellwether_cluster::probe::{self, CheckOutcome, CheckTarget};
 const SHUTDOWN_TEST: Duration = Duration::from_secs(5);
 
 /// The databases of one cluster, for as long as their settings stay the same.
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "settings and facts that are independent of each other"
-)]
 pub(super) struct Databases {
     leadership: Arc<Leadership>,
     settings: Arc<DatabaseSettings>,
@@ -62,8 +58,6 @@ pub(super) struct Databases {
     waits_out_stalls: bool,
     has_explicit_max_age: bool,
     lock: Lock,
-    /// True once a Patroni has shown that its version tells whether a replica streams.
-    tells_streaming: bool,
     work: JoinSet<Asked>,
     rng: Prng,
 }
@@ -115,7 +109,6 @@ impl Databases {
                 waits_out_stalls: false,
                 has_explicit_max_age: true,
                 lock: Lock::default(),
-                tells_streaming: false,
                 work: JoinSet::new(),
                 rng: rng.split(),
             });
@@ -213,10 +206,16 @@ impl Databases {
                 Succession::Impossible
             };
             let standing = self.standing(server);
+            let is_leader_running =
+                (self.servers.values()).any(|other| self.is_incumbent(other) && other.claims());
             let exclusion = match standing {
-                Standing::Excluded(why) if server.claims() && self.is_excluded(server) => {
-                    let leader = self.servers.values().find(|other| self.is_incumbent(other));
-                    Some(remedy::for_excluded(why, leader.is_some_and(Server::claims)))
+                Standing::Excluded(why @ Exclusion::OtherLock) if server.claims() => {
+                    Some(remedy::for_excluded(why, is_leader_running))
+                }
+                _ if !server.claims() || self.is_leader_named() => None,
+                Standing::Excluded(why) => Some(remedy::for_excluded(why, is_leader_running)),
+                Standing::Promoted if is_leader_running => {
+                    Some(remedy::for_excluded(Exclusion::Promoted, true))
                 }
                 _ => None,
             };

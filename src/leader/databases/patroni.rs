@@ -11,13 +11,24 @@ use crate::keeper;
 use bellwether_cluster::group::question::{AnswerContent, FactLocation, MemberAnswer, Question};
 use bellwether_cluster::probe::{CheckOutcome, CheckTarget};
 
-/// The `ttl` of a Patroni whose configuration has none, and the least that it accepts.
+/// The `ttl` of a Patroni whose configuration has none.
 const DEFAULT_TTL: Duration = Duration::from_secs(30);
+/// The least `ttl` that Patroni applies, and the first version that raises a shorter one to it.
 const LEAST_TTL: Duration = Duration::from_secs(20);
+const HAS_LEAST_TTL: Version = [3, 2, 0];
+/// The first version that reports `replication_state`.
+pub(super) const TELLS_STREAMING: Version = [3, 0, 4];
 /// Writes stop this long before the lock can expire, and a replica is given this long to take it afterwards.
 const MARGIN: Duration = Duration::from_secs(5);
 /// Interval at which the configuration is read.
 pub(super) const CONFIG_INTERVAL: Duration = Duration::from_secs(30);
+
+pub(super) type Version = [u32; 3];
+
+pub(super) fn version(text: &str) -> Version {
+    let mut numbers = text.split(|letter: char| !letter.is_ascii_digit());
+    [(); 3].map(|()| numbers.next().and_then(|number| number.parse().ok()).unwrap_or(0))
+}
 
 /// The state of one member.
 pub(super) struct MemberState {
@@ -31,23 +42,30 @@ pub(super) struct MemberState {
 /// What is known about the lock of the cluster.
 #[derive(Debug, Default)]
 pub(super) struct Lock {
-    pub(super) ttl: Option<Duration>,
+    pub(super) configured_ttl: Option<Duration>,
+    pub(super) holder_version: Option<Version>,
     pub(super) turn: Turn,
 }
 
 impl Lock {
+    fn ttl(&self) -> Option<Duration> {
+        let is_raised = self.holder_version >= Some(HAS_LEAST_TTL);
+        (self.configured_ttl).map(|ttl| if is_raised { ttl.max(LEAST_TTL) } else { ttl })
+    }
+
     /// Time after a renewal for which the holder can safely get writes.
     pub(super) fn max_age(&self) -> Option<Duration> {
-        Some(self.ttl?.saturating_sub(MARGIN))
+        // The whole margin would leave a short lock too little time for its renewal.
+        self.ttl().map(|ttl| ttl.saturating_sub(MARGIN.min(ttl / 4)))
     }
 
     /// Time after the last renewal by which another member would have been promoted.
     pub(super) fn failover_time(&self, max_age: Duration) -> Duration {
-        self.ttl.unwrap_or(DEFAULT_TTL.max(max_age + MARGIN)) + MARGIN
+        self.ttl().unwrap_or(DEFAULT_TTL.max(max_age + MARGIN)) + MARGIN
     }
 
     pub(super) fn trouble(&self, max_age: Duration) -> Option<SourceTrouble> {
-        let ttl = self.ttl.filter(|ttl| *ttl < max_age)?;
+        let ttl = self.ttl().filter(|ttl| *ttl < max_age)?;
         Some(SourceTrouble::new(
             "Patroni",
             &format!(
@@ -105,7 +123,7 @@ pub(super) async fn ttl(
         .at(&FactLocation::json("/ttl"))
         .and_then(|ttl| ttl.parse::<u32>().ok());
     Ok(Some(seconds.map_or(DEFAULT_TTL, |seconds| {
-        Duration::from_secs(seconds.into()).max(LEAST_TTL)
+        Duration::from_secs(seconds.into())
     })))
 }
 

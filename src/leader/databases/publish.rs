@@ -38,6 +38,7 @@ impl Databases {
     }
 
     pub(super) fn publish(&mut self, now: Moment) {
+        let was_starting = self.is_starting;
         self.is_starting &= self.servers.is_empty() || self.heard().any(|is_heard| !is_heard);
         if self.is_starting {
             return;
@@ -45,6 +46,12 @@ impl Databases {
         let keys: Vec<u64> = self.servers.keys().copied().collect();
         for key in &keys {
             self.regroup(*key, now);
+        }
+        self.leadership.group.recall(now);
+        if was_starting {
+            self.reinterpret_last_leader(now);
+        }
+        for key in &keys {
             self.look_for_replica_ahead(*key);
         }
         let unrivalled = self.unrivalled_until(now);
@@ -87,6 +94,10 @@ impl Databases {
             }
             let is_promotable = (server.report.as_ref()).is_none_or(|report| !report.facts.is_never_promoted);
             group.set_copy(group.snapshot().id(member).as_slice(), is_promotable);
+            group.set_committed(
+                member,
+                server.report.as_ref().and_then(|report| report.facts.committed),
+            );
             // Before the report, which would otherwise count as a sign of life of the applications.
             if server.is_unreachable {
                 self.hold(server, now);

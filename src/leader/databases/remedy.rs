@@ -53,16 +53,27 @@ pub(super) fn for_excluded(why: Exclusion, has_leader: bool) -> (&'static str, &
              former primary"
         }
         Exclusion::Promoted => {
-            "accepts writes, but is not the leader: it was promoted while it lacked writes of the running primary"
+            "accepts writes, but is not the leader: it was promoted while the leader was still accepting writes"
         }
         Exclusion::Replaced => {
             "is a former primary that still accepts writes: another server has replaced it"
         }
+        Exclusion::OtherLock => {
+            "accepts writes, but is not the leader: it holds the lock of a second Patroni cluster, such as a promoted standby cluster"
+        }
     };
     let remedy = match (has_leader, why) {
+        (true, Exclusion::OtherLock) => {
+            "Make that cluster a standby cluster of the leader's, or remove its members from the endpoints. To move the writes there \
+             instead, stop the leader's whole cluster, and run `bellwether leader CLUSTER accept-epoch`."
+        }
         (true, Exclusion::Replaced) => {
             "Stop this server or make it read-only, save any writes that only it has, and rebuild it as a replica. It gets no \
              traffic until then."
+        }
+        (true, Exclusion::Promoted) => {
+            "After a drill, leave the leader running, and remove this server or rebuild it as a replica. If you meant to fail \
+             over, stop the leader, even if it is already read-only. This server then takes over, unless it lacks writes of the leader."
         }
         (true, _) => {
             "Leave the leader running. When you have saved anything that only this server has, make it a replica of the leader, \

@@ -13,7 +13,7 @@ use http::{HeaderMap, StatusCode};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::patroni::MemberState;
+use super::patroni::{self, MemberState, Version};
 use bellwether_cluster::group::database::Failure;
 use bellwether_cluster::group::presets;
 use bellwether_cluster::group::question::{
@@ -78,15 +78,21 @@ pub(super) struct Facts {
     parent: Option<String>,
     /// PostgreSQL: false if a replica may be on a later timeline than it says.
     pub(super) is_timeline_exact: bool,
+    /// PostgreSQL: its position including the commits that it has not flushed yet.
+    pub(super) committed: Option<u64>,
     /// PostgreSQL: the position that a replica has received.
     pub(super) received: Option<u64>,
-    /// PostgreSQL: the number of replicas that a primary streams to.
+    /// PostgreSQL: its transactions are read-only by default.
+    pub(super) is_fenced: bool,
+    /// PostgreSQL and Redis: the number of replicas that it streams to.
     pub(super) senders: usize,
     /// Patroni: their names, and the member's own.
     pub(super) streams_to: Vec<String>,
     pub(super) name: Option<String>,
-    /// Patroni: whether a replica streams. Versions before 3.0.4 never say so.
-    pub(super) is_streaming: bool,
+    /// Patroni: it says when it was last in contact with its registry.
+    pub(super) is_dated: bool,
+    /// Patroni: its version.
+    pub(super) version: Option<Version>,
     /// Patroni: it is not in contact with its registry, and would block on a request for its configuration.
     pub(super) is_cut_off: bool,
     /// MySQL: `read_only` is off.
@@ -102,12 +108,14 @@ pub(super) struct Facts {
     applied: Option<String>,
     /// MariaDB: the part of that which its source has not written itself.
     inherited: Option<String>,
+    /// MariaDB: the rest of it.
+    from_source: Option<String>,
+    /// MariaDB: all transactions that it knows are its own.
+    pub(super) is_only_writer: bool,
     /// PostgreSQL: a part of the question that fails.
     pub(super) lacks: Option<String>,
     /// PostgreSQL: a replica that cancels long reads.
     pub(super) lacks_feedback: bool,
-    /// PostgreSQL: a setting turns `synchronous_commit` off.
-    pub(super) is_asynchronous: bool,
     /// SQL: it has no connection for another client.
     pub(super) is_full: bool,
 }
@@ -175,8 +183,12 @@ impl Report {
             facts.senders = facts.streams_to.len();
             facts.name = json["patroni"]["name"].as_str().map(str::to_owned);
             facts.received = json["xlog"]["received_location"].as_u64();
-            facts.is_linked = matches!(said.role, Role::Follower | Role::Reserved);
-            facts.is_streaming = json["replication_state"] == "streaming";
+            facts.is_dated = json["dcs_last_seen"].is_number();
+            facts.version = json["patroni"]["version"].as_str().map(patroni::version);
+            facts.is_linked = match facts.version >= Some(patroni::TELLS_STREAMING) {
+                true => json["replication_state"] == "streaming",
+                false => matches!(said.role, Role::Follower | Role::Reserved),
+            };
             facts.is_cut_off = json["cluster_unlocked"] == true || json["failsafe_mode_is_active"] == true;
         }
         let mut report = Self::new(said, facts);
@@ -284,6 +296,19 @@ impl Report {
             && primary.facts.source_id.is_none()
             && (inherited.zip(primary.said.position.as_ref()))
                 .is_some_and(|(inherited, own)| !own.covers(&inherited))
+    }
+
+    /// True for a replica whose source has lost data, and which has not discarded its own copy yet.
+    pub(super) fn has_what_source_lost(&self, primary: &Self) -> bool {
+        let is_empty =
+            primary.facts.has_keys == Some(false) && primary.said.position == Some(Position::U64(0));
+        let from_source =
+            (self.facts.from_source.as_ref()).and_then(|text| PositionType::Vector.parse(text).ok());
+        let has_gone_back = (from_source.zip(primary.said.position.as_ref()))
+            .is_some_and(|(applied, own)| !own.covers(&applied));
+        !self.facts.is_linked
+            && self.facts.source_id == primary.facts.server_id
+            && (has_gone_back || (is_empty && self.facts.has_keys == Some(true)))
     }
 
     pub(super) fn is_replica(&self) -> bool {

@@ -2,11 +2,12 @@
 
 use bellwether_consistency::group::GroupEvent;
 use bellwether_consistency::group::observation::Role;
+use bellwether_consistency::group::succession::{Exclusion, Standing};
 use bellwether_core::Moment;
 
 use super::report::{self, Report};
 use super::server::{Server, Shutdown};
-use super::topology::{self, Link, Others};
+use super::topology::{self, LastLeader, Link, Others};
 use super::{Answer, Asked, Databases};
 use crate::keeper::{self, LeaderKeeper};
 use bellwether_cluster::Cluster;
@@ -50,7 +51,7 @@ impl Databases {
             }
             Answer::PatroniTtl(ttl) => {
                 self.lock.turn.is_running = false;
-                self.lock.ttl = ttl.or(self.lock.ttl);
+                self.lock.configured_ttl = ttl.or(self.lock.configured_ttl);
                 return;
             }
             Answer::BothRefuse(failure) => {
@@ -80,9 +81,6 @@ impl Databases {
                         }
                         for id in server.endpoints.iter().filter(|_| cluster.settings.is_postgres) {
                             cluster.set_lacks_feedback(*id, report.facts.lacks_feedback);
-                        }
-                        if report.is_primary {
-                            cluster.set_expects_asynchronous(report.facts.is_asynchronous);
                         }
                         self.hear_database(key, report, now);
                         LeaderProbe::Answered
@@ -155,7 +153,13 @@ impl Databases {
         let Some(server) = self.servers.get_mut(&key) else {
             return;
         };
-        let Some(mut report) = report else {
+        let confirms_lock =
+            (report.as_ref()).is_some_and(|report| report.said.is_claim() && report.facts.is_dated);
+        if std::mem::replace(&mut server.confirms_lock, confirms_lock) && !confirms_lock {
+            // The group has to learn that even if the last claim stands.
+            server.news = server.report.as_ref().map(|report| report.said.clone());
+        }
+        let Some(report) = report else {
             return self.withdraw(key, now);
         };
         if !self.settings.logs_in() {
@@ -168,15 +172,26 @@ impl Databases {
         if report.lacks_lock && has_valid_claim {
             return;
         }
-        self.tells_streaming |= report.facts.is_streaming;
-        if self.tells_streaming {
-            report.facts.is_linked = report.facts.is_streaming;
+        if report.said.is_claim() {
+            self.lock.holder_version = report.facts.version;
         }
         server.patroni_report = Some(report.clone());
         // A claim that has ended does not wait for SQL.
         let resigns = server.leads(now) && !report.said.is_claim();
         server.turn.is_urgent = true;
         if !self.settings.logs_in() || server.failure.is_some() || resigns {
+            self.accept(key, report, now);
+        }
+    }
+
+    /// The first reports arrive before the proxy has recalled its leader, which therefore passes for a replica if it has a source.
+    pub(super) fn reinterpret_last_leader(&mut self, now: Moment) {
+        let misjudged = self.servers.iter().find_map(|(key, server)| {
+            let report =
+                (server.current()).filter(|report| report.facts.is_writable && !report.is_primary)?;
+            (self.standing(server).is_last_leader()).then(|| (*key, report.clone()))
+        });
+        if let Some((key, report)) = misjudged {
             self.accept(key, report, now);
         }
     }
@@ -194,10 +209,28 @@ impl Databases {
             all: rest().filter_map(Server::current).collect(),
             primary: primary.and_then(Server::current),
         };
-        if rest()
-            .flat_map(|other| &other.report)
-            .any(|other| topology::is_active_source(&report, other))
-        {
+        let last_leader = if self.standing(&server).is_last_leader() {
+            // A source that it has had as the leader shows no switchover, and neither does one that was started writable.
+            let is_new_source = (server.report.as_ref())
+                .is_none_or(|before| !before.is_primary || server.source_id != report.facts.source_id);
+            let is_successor = |other: &Server| {
+                self.standing(other) != Standing::Excluded(Exclusion::Started)
+                    && (other.current())
+                        .is_some_and(|its| its.is_primary && its.facts.server_id == report.facts.source_id)
+            };
+            match report.facts.is_linked && is_new_source && rest().any(is_successor) {
+                true => LastLeader::Another,
+                false => LastLeader::This,
+            }
+        } else if self.is_starting || rest().any(|other| self.standing(other).is_last_leader()) {
+            LastLeader::Another
+        } else {
+            LastLeader::Nobody
+        };
+        let is_source_settled =
+            report.facts.is_linked || report.facts.source_id.is_none() || server.report.is_none();
+        let reports: Vec<&Report> = rest().flat_map(|other| &other.report).collect();
+        if topology::leads_despite_source(&report, &reports, last_leader) {
             report.lead();
         }
         match (server.report.as_ref()).filter(|before| before.facts.instance == report.facts.instance) {
@@ -237,6 +270,9 @@ impl Databases {
         {
             self.detach_replicas_ahead_of(&report, now);
         }
+        if is_source_settled {
+            server.source_id.clone_from(&report.facts.source_id);
+        }
         server.news = Some(report.said.clone());
         server.report = Some(report);
         self.servers.insert(key, server);
@@ -274,8 +310,7 @@ impl Databases {
         let Some(server) = self.servers.get_mut(&key) else {
             return result;
         };
-        let what =
-            Some(failure.what.clone()).filter(|_| kind == FailureKind::Rejected && !failure.is_announced);
+        let what = (kind == FailureKind::Rejected && !failure.is_announced).then(|| failure.what.clone());
         let is_new = server.record_failure(failure, self.settings.engine, now);
         if let Some(what) = what.filter(|_| is_new) {
             keeper.event("", &server.location.to_string(), "not_understood", what);

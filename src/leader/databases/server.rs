@@ -92,6 +92,10 @@ pub(super) struct Server {
     pub(super) connected_at: Option<u64>,
     /// Last failure, and the time since which they have been of this kind.
     pub(super) failure: Option<(Failure, Moment)>,
+    /// MySQL: its source. A new one counts only once replication from it has run, so a change in two steps is still noticed.
+    pub(super) source_id: Option<String>,
+    /// True if Patroni's last answer has confirmed the lock, and has said when it was renewed.
+    pub(super) confirms_lock: bool,
     /// Number of questions in a row that Patroni has not answered.
     pub(super) patroni_misses: u32,
     /// Duration of the last question to Patroni, answered or not.
@@ -144,6 +148,8 @@ impl Server {
             peer: None,
             report: None,
             patroni_report: None,
+            source_id: None,
+            confirms_lock: false,
             patroni_misses: 0,
             patroni_took: None,
             connected_at: None,
@@ -355,8 +361,8 @@ impl Server {
                 &format!(
                     "is behind a replica: {other} has data that this server lacks, so this server may be a former primary"
                 ),
-                "Stop this server. Then start the current primary if it is down, or promote that replica if it is lost. To give up the replica's newer \
-                 data instead, run `bellwether leader CLUSTER accept-epoch`.",
+                "If this server really lacks data, stop it. Then start the current primary if it is down, or promote that replica if it is lost. If it was \
+                 only upgraded or had its log reset, or to give up the replica's newer data, run `bellwether leader CLUSTER accept-epoch`.",
             ),
             _ if matches!(self.link, Link::Detached | Link::Ahead) => {
                 trouble("does not follow the primary", remedy_for_detached(engine))

@@ -105,6 +105,12 @@ impl Others<'_> {
 
     /// True if a replica has data that a primary lacks. What it has of a timeline that the primary has left does not count.
     pub(super) fn is_ahead(&self, replica: &Report, primary: &Report) -> bool {
+        if let (Some(own), Some(theirs)) = (&replica.said.cluster_id, &primary.said.cluster_id)
+            && own != theirs
+        {
+            // An empty volume gives a primary a new cluster ID, whereas one with a replica of its own has been set up on purpose.
+            return !self.all.iter().any(|other| self.is_source(primary, other));
+        }
         let is_comparable = match &replica.facts.server_id {
             Some(_) if replica.has_inherited_more_than(primary) => true,
             // What it has beyond its own source was written on itself.
@@ -121,9 +127,9 @@ impl Others<'_> {
                 .flatten()
                 .any(|other| other != own && other.covers(own))
         };
-        replica.said.cluster_id == primary.said.cluster_id
-            && (replica.has_left(primary)
-                || (is_comparable && primary.said.position.as_ref().is_some_and(has_more)))
+        replica.has_left(primary)
+            || replica.has_what_source_lost(primary)
+            || (is_comparable && primary.said.position.as_ref().is_some_and(has_more))
     }
 }
 
@@ -152,7 +158,7 @@ pub(super) const fn remedy_for_detached(engine: Engine) -> &'static str {
              until it follows the primary. To promote it instead, make sure that the primary is stopped, and run \
              `START REPLICA SQL_THREAD`. Wait until it has applied its relay log, so that `Exec_Master_Log_Pos` equals \
              `Read_Master_Log_Pos` (MySQL says `Source` for `Master`). Only then run `STOP REPLICA; RESET REPLICA ALL; \
-             SET GLOBAL read_only = 0`, which deletes that log."
+             SET GLOBAL read_only = 0`, which deletes that log. MySQL before 8.0.22 needs `SLAVE` for `REPLICA`."
         }
         _ => {
             "Check this replica's `replicaof` and `masterauth`, or wait until it has synchronized. \
@@ -161,9 +167,27 @@ pub(super) const fn remedy_for_detached(engine: Engine) -> &'static str {
     }
 }
 
-/// True for the writable one of two MySQL servers that replicate from each other.
-pub(super) fn is_active_source(server: &Report, other: &Report) -> bool {
+/// True for a writable MySQL server that is a primary although it has a source. Most such servers are replicas that were left
+/// writable. `others` has the last report of every other server, and `leadership` says who has been getting the writes.
+pub(super) fn leads_despite_source(server: &Report, others: &[&Report], leadership: LastLeader) -> bool {
+    let is_source = |other: &Report| server.facts.source_id == other.facts.server_id;
+    let is_active_of_pair =
+        (others.iter()).any(|other| is_source(other) && other.facts.source_id == server.facts.server_id);
+    let mut primaries = (others.iter()).filter(|other| other.is_primary && !other.is_withdrawn);
     server.facts.is_writable
-        && server.facts.source_id == other.facts.server_id
-        && other.facts.source_id == server.facts.server_id
+        && (is_active_of_pair
+            || match leadership {
+                LastLeader::This => true,
+                LastLeader::Nobody => server.facts.is_only_writer && primaries.next().is_none(),
+                LastLeader::Another => false,
+            })
+}
+
+/// The present or last leader, as seen from one server.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum LastLeader {
+    This,
+    /// Also if this one has just been made a replica of its successor, or a server that may be the leader has not been probed yet.
+    Another,
+    Nobody,
 }

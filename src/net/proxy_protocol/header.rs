@@ -213,8 +213,8 @@ where
     IpAddr: From<[u8; N]>,
 {
     let mut ips = [[0; N]; 2];
-    for (ip, bytes) in ips.iter_mut().zip(payload.chunks_exact(N)) {
-        ip.copy_from_slice(bytes);
+    for (ip, bytes) in ips.iter_mut().zip(payload.as_chunks::<N>().0) {
+        *ip = *bytes;
     }
     let port = |at: usize| u16::from_be_bytes([payload[at], payload[at + 1]]);
     tcp(ips[0].into(), port(2 * N), ips[1].into(), port(2 * N + 2))

@@ -146,6 +146,12 @@ impl<C> Pool<C> {
         self.lent + self.free.len()
     }
 
+    /// The configured size.
+    #[must_use]
+    pub const fn size(&self) -> usize {
+        self.size
+    }
+
     /// Number of sessions that wait.
     #[must_use]
     pub fn waiting(&self) -> usize {

@@ -13,7 +13,7 @@ use super::{Conditions, Hindrance, PIECE, Role, Session, Stage, Transaction};
 use crate::effects::{
     BINDS_SETTINGS, CALLS, CHANGES_SESSION, DEFINES, DERIVED, DIFFERS, DRAWS, Effects, HIDDEN, HIDES,
     INSERTS, ISOLATES, NEEDS_PRIMARY, PARTS, PREPARES, RECALLS, SETS, SETS_ANY, SETS_LOCALLY, SIGNALS,
-    UNKNOWN, UNSYNCS, VOLATILE, WRITES, releases,
+    UNKNOWN, VOLATILE, WRITES, releases,
 };
 use crate::frame::{self, Message};
 use crate::sql::{Kind, Traits};
@@ -140,7 +140,7 @@ impl Session {
                 }
             };
             if is_passed {
-                self.client.output.extend_from_slice(message.bytes());
+                link.script.pass(message, &mut self.client.output);
                 self.unanswered.give_up();
             }
             link.peer.rest = (message.missing(), is_passed);
@@ -161,10 +161,19 @@ impl Session {
             self.forget(b"");
             self.run(link, role, &traits, conditions);
         }
+        if link.script.hides(message) {
+            return false;
+        }
         if role == Role::Primary {
             self.follow_primary(link, message);
         }
         let response = Response::of(message);
+        if let Some(foreign) = &mut link.foreign
+            && (response == Response::Error
+                || (response == Response::Completed && message.content().ends_with(b" 0\0")))
+        {
+            foreign.may_not_have_drawn();
+        }
         if response == Response::Error {
             link.record(Trace::Failed);
             link.lacking.clear();
@@ -224,6 +233,11 @@ impl Session {
             Event::Unexpected => return self.lose_track(link, role),
             Event::Hidden => {}
             Event::Schemas => self.take_schemas(message),
+            Event::Drawn => link
+                .foreign
+                .iter_mut()
+                .for_each(|foreign| foreign.take_locked(message)),
+            Event::Discarded => link.has_discarded_sequences(),
             Event::Supplied(name) => _ = link.backend.prepared.insert(name, Prepared::default()),
             Event::Withdrawn(name) => _ = link.backend.prepared.remove(&name),
             Event::Checked(statement, key) => {
@@ -238,6 +252,10 @@ impl Session {
             }
             // The server would have skipped the rest of the request.
             Event::SplitFailed => self.skip_unit(),
+            Event::NotPinned => {
+                Report::NOT_PINNED.write_error(&mut self.client.output);
+                self.unanswered.give_up();
+            }
             Event::Outdated => {
                 Report::write_outdated(&mut self.client.output);
                 self.unanswered.give_up();
@@ -265,6 +283,8 @@ impl Session {
 
     /// Takes note of a statement that begins to run.
     fn run(&mut self, link: &mut Link, role: Role, traits: &Traits, conditions: &Conditions<'_>) {
+        // A statement that could not be prepared may have become valid again.
+        link.has_all = false;
         let mut effects = traits.effects;
         if let Some(lending) = &mut self.lending {
             // An outdated catalog does not show which tables have a sequence.
@@ -282,7 +302,7 @@ impl Session {
                 && !traits.has(DERIVED)
                 && self.transaction.effects & WRITES == 0
             {
-                self.news.recalled = Some(lending.recall);
+                lending.recalls = lending.recalls.max(Some(lending.recall));
             }
             if draws {
                 lending.recall = Recall::Usual;
@@ -346,6 +366,20 @@ impl Session {
             link.record(Trace::RanUnjudged);
         }
         let mut left = effects | if conditions.knows(traits) { 0 } else { CALLS };
+        if !conditions.knows(traits) && effects & (INSERTS | UNKNOWN) != 0 {
+            left |= DRAWS | catalog.caches;
+        }
+        if let Some(foreign) = &mut link.foreign {
+            foreign.draws(if conditions.knows(traits) {
+                traits.drawn()
+            } else {
+                &[]
+            });
+            // The new value may be discarded with the foreign ones, and an older one must not take its place.
+            if left & DRAWS == DRAWS {
+                self.state.last_value = None;
+            }
+        }
         if traits.has(releases(SETS)) && !link.backend.settings.is_empty() {
             left |= SETS;
         }
@@ -398,6 +432,10 @@ impl Session {
                 if tag == b"DISCARD ALL\0" {
                     self.state.discard();
                     link.record(Trace::ClientDiscarded);
+                    link.foreign = None;
+                    if !link.lacking.is_empty() {
+                        link.exchange.has_committed();
+                    }
                 }
             }
             (Response::Completed, tag) => {
@@ -451,14 +489,7 @@ impl Session {
 
     fn may_have_committed(&mut self) {
         let effects = self.transaction.effects;
-        let has_written = effects & WRITES != 0;
-        self.news.has_written |= has_written;
-        self.news.is_asynchronous |= has_written
-            && (effects & UNSYNCS != 0 || self.starts_asynchronous || self.state.may_be_asynchronous());
-        self.news.wants_asynchronous |= has_written
-            && (effects & (UNSYNCS | HIDES | DIFFERS) == UNSYNCS
-                || self.starts_asynchronous
-                || self.state.found().is_asynchronous);
+        self.news.has_written |= effects & WRITES != 0;
         self.news.has_defined |= effects & DEFINES != 0;
     }
 
@@ -480,6 +511,13 @@ impl Session {
                 ));
                 let is_complete = question.is_some() && !self.has_transaction();
                 self.state.inspected(question, self.open_transaction());
+                if let Some(lending) = self
+                    .lending
+                    .as_mut()
+                    .filter(|_| self.state.residue.unknown() == 0)
+                {
+                    lending.expected = None;
+                }
                 if is_complete && link.backend.traces.lacks_only_settings() && self.state.has_set {
                     link.has_exactly(self.state.assignments(&link.backend, true));
                 }
@@ -492,6 +530,7 @@ impl Session {
                 }
             }
             (OwnEvent::Succeeded(Own::LastValue(value)), _) => self.state.drew(value),
+            (OwnEvent::Succeeded(Own::Discard), _) => link.foreign = None,
             (OwnEvent::Failed(Own::Restore), Role::Primary) => self.end(&Report::NOT_RESTORED),
             (OwnEvent::Failed(Own::Restore), Role::Replica) => link.last_words = Some(Vec::new()),
             (OwnEvent::Failed(Own::Compare), _) => {

@@ -3,8 +3,8 @@
 //! The rest of the session only [records](Traces::record) what has happened on the connection. All conclusions are drawn here.
 
 use crate::effects::{
-    CALLS, DRAWS, Effects, FOLDS, HIDES, PARTS, PREPARES, SETS, SETS_ANY, SETS_LOCALLY, TEMPORARY, TRANSIENT,
-    UNKNOWN, VOLATILE, released,
+    CACHES, CALLS, DRAWS, Effects, FOLDS, HIDES, PARTS, PREPARES, SEEDS, SETS, SETS_ANY, SETS_LOCALLY,
+    TEMPORARY, TRANSIENT, UNKNOWN, VOLATILE, released,
 };
 
 /// Each includes those before it.
@@ -13,14 +13,22 @@ pub(super) enum Cleanup {
     /// It has run no user-defined code, and has changed nothing but data.
     #[default]
     Nothing,
-    /// `DISCARD SEQUENCES`. That cannot wait for a call of `currval`, because the next session may have values of its own by then.
-    Sequences,
     /// A reset that keeps prepared statements and their plans.
     Reset,
-    /// `DISCARD ALL`, because its plans may be wrong for the next session.
+    /// A reset that drops them too, because they may be wrong for the next session.
     Discard,
     /// It may have something that no reset removes.
     Close,
+}
+
+/// What `currval` and `lastval` could find on a connection. Each includes those before it.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Sequences {
+    #[default]
+    Nothing,
+    Values,
+    /// It also holds values that a sequence with `CACHE` has reserved, and that `DISCARD SEQUENCES` would waste.
+    Reserved,
 }
 
 /// Something that has happened on a connection.
@@ -44,6 +52,8 @@ pub(super) enum Trace {
     SettingsKnown,
     /// The client has run `DISCARD ALL`.
     ClientDiscarded,
+    /// The proxy has sent `DISCARD SEQUENCES`.
+    SequencesDiscarded,
     /// A cancel request is on its way, and could hit any later statement.
     CancelSent,
     /// The server has acted on that request.
@@ -61,6 +71,7 @@ pub(super) struct Traces {
     ran: Effects,
     /// Named settings have changed since they were last recorded.
     has_unknown_settings: bool,
+    sequences: Sequences,
     pending_cancels: u32,
     /// The generation of the catalog when it was last given to a session; none while it is new.
     generation: Option<u64>,
@@ -83,6 +94,12 @@ impl Traces {
                 };
                 self.has_unknown_settings |= effects & SETS != 0;
                 needs = after(effects);
+                if effects & DRAWS == DRAWS {
+                    self.sequences = self.sequences.max(match effects & CACHES {
+                        0 => Sequences::Values,
+                        _ => Sequences::Reserved,
+                    });
+                }
             }
             Trace::ResolvedTypes(Some(schemas)) if self.types.is_none_or(|known| known == schemas) => {
                 self.types = Some(schemas);
@@ -92,7 +109,10 @@ impl Traces {
             Trace::Reassigned => self.ran |= SETS,
             Trace::Found(parts) => self.ran |= parts,
             Trace::SettingsKnown => self.has_unknown_settings = false,
-            Trace::ClientDiscarded => (self.ran, needs) = (self.ran & !FOLDS, Cleanup::Reset),
+            Trace::ClientDiscarded => {
+                (self.ran, self.sequences, needs) = (self.ran & !FOLDS, Sequences::Nothing, Cleanup::Reset);
+            }
+            Trace::SequencesDiscarded => self.sequences = Sequences::Nothing,
             Trace::CancelSent => self.pending_cancels = self.pending_cancels.saturating_add(1),
             Trace::CancelArrived => self.pending_cancels = self.pending_cancels.saturating_sub(1),
             Trace::Cleaned(cleanup) => {
@@ -105,6 +125,10 @@ impl Traces {
             }
         }
         self.needs = self.needs.max(needs);
+        // Code can draw from a sequence that no catalog shows.
+        if needs >= Cleanup::Reset {
+            self.sequences = self.sequences.max(Sequences::Values);
+        }
     }
 
     /// The cleanup for the next session, which has seen the catalog with these hashes. None if the connection is new.
@@ -143,6 +167,14 @@ impl Traces {
         self.has_unknown_settings && self.needs < Cleanup::Reset
     }
 
+    pub(super) const fn sequences(&self) -> Sequences {
+        self.sequences
+    }
+
+    pub(super) const fn may_have_seed(&self) -> bool {
+        self.ran & SEEDS != 0
+    }
+
     pub(super) const fn has_used_temporary_table(&self) -> bool {
         self.ran & (TEMPORARY | TRANSIENT) != 0
     }
@@ -165,10 +197,8 @@ const fn after(effects: Effects) -> Cleanup {
     } else if released(effects) & PREPARES != 0 && effects & (CALLS | VOLATILE) != 0 {
         // No command tag shows which statements a function has deallocated.
         Cleanup::Discard
-    } else if effects & (PARTS & !SETS | TRANSIENT | CALLS | VOLATILE | UNKNOWN) != 0 {
+    } else if effects & (PARTS & !SETS | TRANSIENT | CALLS | VOLATILE | UNKNOWN | SEEDS) != 0 {
         Cleanup::Reset
-    } else if effects & DRAWS == DRAWS {
-        Cleanup::Sequences
     } else {
         Cleanup::Nothing
     }

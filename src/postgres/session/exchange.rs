@@ -26,8 +26,14 @@ pub(super) enum Owed {
     Aside,
     /// The proxy's Execute whose row lists the schemas of the search path.
     Schemas,
+    /// The proxy's Execute whose rows name the sequences of the open transaction.
+    Drawn,
+    /// The proxy's Execute of `DISCARD SEQUENCES`.
+    Discard,
     /// A Describe that fails, so that the server skips the use of an outdated statement.
     Outdated,
+    /// The same for a statement that must not pin its session.
+    NotPinned,
     /// A Sync by which the proxy ends what the primary has of a unit, so that a replica can take the rest.
     Split,
     Bind(Binding),
@@ -72,6 +78,8 @@ pub(super) enum Own {
     Inspect(Box<Question>),
     LastValue(Option<i64>),
     Restore,
+    /// It includes `DISCARD SEQUENCES`.
+    Discard,
     /// Any row shows a setting that the session does not have.
     Compare,
     Prepare(Rc<Statement>, Option<PlanKey>),
@@ -115,6 +123,10 @@ pub(super) enum Event {
     Checked(Rc<Statement>, Option<PlanKey>),
     /// It is the row for [`Owed::Schemas`].
     Schemas,
+    /// It is a row for [`Owed::Drawn`].
+    Drawn,
+    /// It completes an [`Owed::Discard`].
+    Discarded,
     /// The part of a request that came before an [`Owed::Split`] has failed.
     SplitFailed,
     Parsed(Rc<Statement>),
@@ -124,6 +136,8 @@ pub(super) enum Event {
     Closed(Name),
     /// It is the error that [`Owed::Outdated`] has provoked.
     Outdated,
+    /// The same for [`Owed::NotPinned`].
+    NotPinned,
     /// A failed Parse has destroyed the unnamed statement.
     UnnamedFailed,
     Setting,
@@ -198,6 +212,13 @@ impl Exchange {
         }
     }
 
+    /// Records that the Execute which is being answered has committed by itself, so that a Sync behind it would end nothing.
+    pub(super) fn has_committed(&mut self) {
+        if self.owed.len() == 1 && self.unsynced == Unsynced::Work {
+            self.unsynced = Unsynced::Preparation;
+        }
+    }
+
     pub(super) fn expect_aside(&mut self, messages: usize) {
         (0..messages).for_each(|_| self.expect(Owed::Aside));
     }
@@ -215,7 +236,15 @@ impl Exchange {
     pub(super) fn is_being_supplied(&self) -> bool {
         matches!(
             self.owed.front(),
-            Some(Owed::Supply(_) | Owed::Check(..) | Owed::Aside | Owed::Schemas | Owed::Split)
+            Some(
+                Owed::Supply(_)
+                    | Owed::Check(..)
+                    | Owed::Aside
+                    | Owed::Schemas
+                    | Owed::Drawn
+                    | Owed::Discard
+                    | Owed::Split
+            )
         )
     }
 
@@ -334,7 +363,9 @@ impl Exchange {
         let event = match (response, self.owed.front_mut()) {
             (Parsed | Closed, Some(Owed::Repair))
             | (Parsed | Bound | Completed | Closed, Some(Owed::Aside))
-            | (Completed, Some(Owed::Schemas)) => Event::Hidden,
+            | (Completed, Some(Owed::Schemas | Owed::Drawn)) => Event::Hidden,
+            (Completed, Some(Owed::Discard)) => Event::Discarded,
+            (Response::Row, Some(Owed::Drawn)) => return Event::Drawn,
             (Response::Row, Some(Owed::Schemas)) => return Event::Schemas,
             (Parsed, Some(Owed::Supply(name))) => Event::Supplied(std::mem::take(name)),
             (Closed, Some(Owed::Supply(name))) => Event::Withdrawn(std::mem::take(name)),
@@ -359,6 +390,7 @@ impl Exchange {
             (Error, first) => {
                 let event = match first {
                     Some(Owed::Outdated) => Event::Outdated,
+                    Some(Owed::NotPinned) => Event::NotPinned,
                     Some(Owed::Parse(statement)) if statement.name.is_empty() => Event::UnnamedFailed,
                     _ => Event::Passed,
                 };

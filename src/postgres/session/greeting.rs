@@ -1,7 +1,10 @@
 //! The values that a server reports by itself.
 
+use std::sync::Arc;
+
 use bytes::BytesMut;
 
+use super::login_values::LoginValues;
 use super::message::Response;
 use crate::frame::{self, Message};
 use crate::sql::Name;
@@ -25,6 +28,8 @@ pub struct Greeting {
     is_standby: bool,
     /// Contents of its `ParameterStatus` messages, each name once.
     reported: Vec<u8>,
+    /// In a pool, what the login has got besides.
+    pub login: Option<Arc<LoginValues>>,
 }
 
 impl Greeting {

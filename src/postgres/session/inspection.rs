@@ -20,8 +20,7 @@ const OWN: &[u8] = b"bellwether/own\0";
 /// Set last and in this order, because they take privileges away.
 pub(super) const ROLES: [&[u8]; 2] = [b"session_authorization", b"role"];
 /// These decide where reads may go. They are copied only if the client has set them.
-const FACTS: [&[u8]; 4] = [
-    b"synchronous_commit",
+const FACTS: [&[u8]; 3] = [
     b"default_transaction_isolation",
     b"transaction_isolation",
     b"idle_in_transaction_session_timeout",
@@ -79,12 +78,10 @@ pub(super) type Settings = Rc<[(Name, Vec<u8>)]>;
 
 /// The settings of a session, and what follows from them.
 #[derive(Default)]
-#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(super) struct Findings {
     pub(super) own: Settings,
     /// Names that have no value at the primary, with a space after each. A later login may get one from `ALTER ROLE`.
     pub(super) absent: Vec<u8>,
-    pub(super) is_asynchronous: bool,
     pub(super) is_serializable: bool,
     pub(super) keeps_snapshot: bool,
     /// The server would end a transaction that seems idle while a replica answers.
@@ -168,7 +165,7 @@ impl Question {
     /// `own` are the settings that the client has set.
     pub(super) fn findings(&mut self, own: &[Name]) -> Findings {
         let mut values = std::mem::take(&mut self.values);
-        let [commit, default_isolation, isolation, timeout] = FACTS.map(|fact| {
+        let [default_isolation, isolation, timeout] = FACTS.map(|fact| {
             let digits = values
                 .iter()
                 .find(|(name, _)| **name == *fact)
@@ -187,7 +184,6 @@ impl Question {
         Findings {
             own: values.into(),
             absent: std::mem::take(&mut self.absent),
-            is_asynchronous: commit == "off",
             is_serializable: default_isolation == "serializable",
             keeps_snapshot: [default_isolation, isolation]
                 .iter()
@@ -204,8 +200,12 @@ pub(super) fn ask_last_value(link: &mut Link) {
     link.end_own(Own::LastValue(None));
 }
 
-/// Lets `lastval` give this value, unless the session has drawn another one. Only `nextval` can do that. One exchange.
-pub(super) fn restore_last_value(value: i64, out: &mut BytesMut) {
+/// Lets `lastval` give this value, unless the session has drawn another one. Only `nextval` can do that. One exchange, which
+/// `discards` the values of other sessions first.
+pub(super) fn restore_last_value(value: i64, discards: bool, out: &mut BytesMut) {
+    if discards {
+        run(out, super::handover::DISCARD_SEQUENCES, &[]);
+    }
     let text = format!(
         "do $$ begin perform pg_catalog.lastval(); exception when others then begin
 create temp sequence bellwether_lastval minvalue {} start {value}; perform pg_catalog.nextval('pg_temp.bellwether_lastval');

@@ -11,13 +11,14 @@ use super::backend::Backend;
 use super::exchange::Owed;
 use super::greeting::Greeting;
 use super::link::Link;
-use super::message::{Command, Response, SYNC};
+use super::message::{Command, Response, SYNC, Status};
+use super::residue::bond_of;
 use super::statements::Statement;
 use super::{Conditions, PIECE, Role, Session, Stage};
-use crate::Catalog;
-use crate::effects::{BEGINS, HIDES, LOCKS, PARTS, RECALLS, WRITES};
+use crate::effects::{BEGINS, DEFINES, Effects, HIDES, LOCKS, PARTS, RECALLS, TEMPORARY, WRITES, released};
 use crate::frame::Message;
 use crate::sql::{Kind, Name};
+use crate::{Catalog, Report};
 
 /// Time in which a client uses what it has just prepared.
 const PROMPT: Duration = Duration::from_millis(20);
@@ -71,13 +72,11 @@ pub struct Demand {
     pub patience: Duration,
     /// True while the pool has seldom been short, so that it can afford to save a `lastval` for which nobody is likely to ask.
     pub is_rare: bool,
-    /// Where sessions of its role have done that by `currval`, outside a transaction.
-    pub recalls: Option<Recall>,
 }
 
 /// Where a client asks for the ID of its last row.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Recall {
+pub(super) enum Recall {
     /// After a write that has stood alone, and has told it nothing.
     #[default]
     Usual,
@@ -102,8 +101,11 @@ pub(super) struct Lending {
     pub(super) drawn: Drawn,
     /// What a question for that value would be now.
     pub(super) recall: Recall,
+    /// Where this session has asked for that of an earlier transaction, which no other connection can be given.
+    pub(super) recalls: Option<Recall>,
     /// The statement that runs has returned a row.
     pub(super) has_rows: bool,
+    pub(super) expected: Option<Bond>,
     /// It has run nothing since its last Parse.
     pub(super) has_prepared: bool,
     /// An inspection is due, and whether that is to include `lastval`.
@@ -116,11 +118,13 @@ impl Session {
     /// Begins without a connection. `told` is what the client has got at its login.
     #[must_use]
     pub fn pooled(told: Greeting) -> Self {
-        Self {
+        let mut session = Self {
             primary: None,
             lending: Some(Box::default()),
             ..Self::new(told)
-        }
+        };
+        session.state.adopt_triggered();
+        session
     }
 
     /// Takes a connection. `is_own` if no other session has had it since this one.
@@ -199,7 +203,7 @@ impl Session {
         }
         let goes_on = self.next & (WRITES | BEGINS) != 0 && self.next & RECALLS == 0;
         let may_recall = lending.drawn == Drawn::ByLastStatement && !goes_on;
-        let is_habit = demand.recalls >= Some(lending.recall);
+        let is_habit = lending.recalls >= Some(lending.recall);
         if self.next & RECALLS != 0
             || (may_recall && (is_habit || lending.recall == Recall::Usual) && demand.idle < demand.patience)
             || ((lending.has_prepared || !is_synced) && demand.idle < PROMPT)
@@ -211,7 +215,7 @@ impl Session {
         }
         let carries_value = std::mem::take(&mut lending.drawn) != Drawn::Nothing
             && ((may_recall && (lending.recall == Recall::Usual || demand.is_rare))
-                || demand.recalls.is_some());
+                || lending.recalls.is_some());
         if is_known && !carries_value {
             return Offer::Now;
         }
@@ -239,6 +243,42 @@ impl Session {
     #[must_use]
     pub const fn awaits_catalog(&self) -> bool {
         self.state.awaits_catalog()
+    }
+
+    /// Refuses a request that would pin the session, if the server has nothing of it yet.
+    pub(super) fn refuse_to_pin(&mut self, message: Message<'_>, conditions: &Conditions<'_>) {
+        if (self.primary.as_ref()).is_none_or(|primary| !primary.exchange.is_working()) {
+            let effects = self.effects_of(message, conditions);
+            if self.new_bond(effects).is_some() {
+                self.news.was_not_pinned = true;
+                self.refuse(&Report::NOT_PINNED);
+            }
+        }
+    }
+
+    /// What a statement with these effects would newly pin the session by. None if it only might.
+    pub(super) fn new_bond(&self, effects: Effects) -> Option<Bond> {
+        if effects & (HIDES | PARTS) == 0
+            || self.status == Status::Failed
+            || self.state.residue.lasting_bond().is_some()
+            || self.expected_bond().is_some()
+        {
+            return None;
+        }
+        // Dynamic SQL is suspected of everything, and any `CREATE` of making something temporary.
+        let shown = match effects & PARTS {
+            PARTS => 0,
+            parts if effects & DEFINES != 0 => parts & !TEMPORARY,
+            parts => parts,
+        };
+        bond_of(shown & !released(effects)).or((effects & HIDES != 0).then_some(Bond::Unknown))
+    }
+
+    /// The bond that a statement is going to give it, until an inspection has shown whether it has.
+    #[must_use]
+    pub fn expected_bond(&self) -> Option<Bond> {
+        (self.lending.as_ref()?.expected)
+            .filter(|_| self.is_at_primary() || self.state.residue.unknown() != 0)
     }
 
     /// True if its statement takes an advisory lock. A standby worker waits for that as long as the active one lives.

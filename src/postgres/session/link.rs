@@ -5,10 +5,13 @@ use std::time::Duration;
 
 use super::assignments::Assignments;
 use super::backend::Backend;
-use super::cleanup::Trace;
+use super::cleanup::{Cleanup, Trace};
 use super::exchange::{Exchange, Owed, Own};
+use super::foreign_values::ForeignValues;
+use super::greeting::Greeting;
 use super::handover::Handover;
 use super::inspection::{self, Settings};
+use super::login_settings::Script;
 use super::message::{Command, Target};
 use super::peer::Peer;
 use super::plans::PlanKey;
@@ -26,6 +29,10 @@ pub(super) struct Link {
     pub(super) handover: Option<Handover>,
     /// Another session has made its functions resolve their types.
     pub(super) has_foreign_types: bool,
+    /// None unless `currval` and `lastval` may find another session's values.
+    pub(super) foreign: Option<ForeignValues>,
+    /// The text that stands in for the client's next Query, and which of its results the client must not see.
+    pub(super) script: Script,
     /// Its server reports only changes, and the client may have been told other values than the last session.
     pub(super) is_untold: bool,
     pub(super) exchange: Exchange,
@@ -174,6 +181,12 @@ impl Link {
         self.settings = Some((wanted.0, wanted.1.map(Option::<&Settings>::cloned)));
         self.exchange.forget_unnamed();
         self.plan_context = self.is_pooled.then(|| all.plan_context());
+        // A new connection may have logged in for another session, or this one may have discarded what its own trigger had set.
+        let triggered = |greeting: &Greeting| greeting.login.as_ref().map(|login| login.triggered());
+        let is_foreign = |own: &Greeting| {
+            triggered(own)
+                .is_some_and(|all| !all.is_empty() && (!state.has_set || Some(all) != triggered(&state.told)))
+        };
         if !is_first {
             Command::Query.write(&mut self.peer.output, &[inspection::RESET.as_bytes()]);
             self.exchange.begin_own(Own::Restore);
@@ -182,7 +195,9 @@ impl Link {
         } else if let Some(cleanup) =
             (self.backend.traces).pass_on((state.generation(), state.hidden), self.backend.settings == all)
         {
-            self.hand_over(cleanup, &all);
+            self.hand_over(cleanup, &all, state.has_recalled);
+        } else if is_foreign(&self.backend.greeting) {
+            self.hand_over(Cleanup::Reset, &all, state.has_recalled);
         } else {
             self.assign(&all);
         }
@@ -234,6 +249,13 @@ impl Link {
         Target::Portal(b"bellwether: a prepared statement is outdated")
             .write(&mut self.peer.output, Command::Describe);
         self.exchange.expect(Owed::Outdated);
+    }
+
+    /// The same for a statement that must not pin its session.
+    pub(super) fn fail_as_not_pinned(&mut self) {
+        Target::Portal(b"bellwether: too many sessions are pinned")
+            .write(&mut self.peer.output, Command::Describe);
+        self.exchange.expect(Owed::NotPinned);
     }
 
     /// Makes the open transaction fail, as an error of its own statement would have.

@@ -13,12 +13,14 @@ mod backend;
 mod cleanup;
 mod client;
 mod exchange;
+mod foreign_values;
 mod greeting;
 mod handover;
 mod inspection;
 mod lending;
 mod link;
 mod login_settings;
+mod login_values;
 mod message;
 mod peer;
 mod plans;
@@ -43,8 +45,9 @@ use self::client::{Request, Stage};
 use self::exchange::{Own, Unsynced};
 pub use self::greeting::Greeting;
 use self::lending::Lending;
-pub use self::lending::{Bond, Demand, Offer, Recall};
+pub use self::lending::{Bond, Demand, Offer};
 use self::link::Link;
+pub use self::login_values::LoginValues;
 use self::message::{Response, Status, sqlstate};
 pub use self::peer::Peer;
 
@@ -116,6 +119,8 @@ pub struct Conditions<'a> {
     pub looked_up: Option<&'a [u64]>,
     /// True if the names are newer than the session's last [`News::is_ahead`], although a migration may go on outdating them.
     pub has_caught_up: bool,
+    /// True if one more pinned session would take the last connections of its pool.
+    pub refuses_pinning: bool,
     /// The time, counted from any moment that is the same for all sessions of a pool.
     pub now: Duration,
 }
@@ -133,6 +138,7 @@ impl<'a> Conditions<'a> {
             is_brief: false,
             looked_up: None,
             has_caught_up: false,
+            refuses_pinning: false,
             now: Duration::ZERO,
         }
     }
@@ -170,20 +176,16 @@ pub struct News {
     pub reads: smallvec::SmallVec<[Option<Obstacle>; 8]>,
     /// A write may have been committed.
     pub has_written: bool,
-    /// It need not be flushed yet.
-    pub is_asynchronous: bool,
-    /// The session has asked for that in so many words.
-    pub wants_asynchronous: bool,
     /// The catalog may have changed.
     pub has_defined: bool,
     /// Stands for names that were called and that the catalog lacks, so that it must be loaded again.
     pub unknown: Option<u64>,
     /// It may have run code that only the next catalog has.
     pub is_ahead: bool,
-    /// It has asked for the `currval` of an earlier transaction, which no other connection can be given.
-    pub recalled: Option<Recall>,
     /// What has kept one of the reads on the primary, if an operator can remove that.
     pub hindrance: Option<Hindrance>,
+    /// A statement has been refused because it would have pinned the session.
+    pub was_not_pinned: bool,
     /// The client has sent this signal, which may be for another session of the pool.
     pub signal: Option<Signal>,
     /// The number of requests that servers have answered, and of those that have ended a transaction.
@@ -242,8 +244,6 @@ pub struct Session {
     prepares_to_move: bool,
     /// Its primary has not been given the `lastval` of the one before.
     lacks_last_value: bool,
-    /// Its login has named `synchronous_commit`.
-    starts_asynchronous: bool,
     /// Answers cannot be matched with messages, so both are only passed on.
     is_untracked: bool,
     /// A replica has answered since the primary last did.
@@ -274,7 +274,6 @@ impl Session {
             signalling: Signalling::No,
             prepares_to_move: false,
             lacks_last_value: false,
-            starts_asynchronous: false,
             is_untracked: false,
             is_primary_spared: false,
             failure: None,
@@ -285,16 +284,6 @@ impl Session {
     /// Keeps the session at its server, without which it would lose `what`.
     pub const fn pin(&mut self, what: &'static str) {
         self.state.residue.pin(what);
-    }
-
-    /// Takes note that the options of its login may have turned `synchronous_commit` off.
-    pub const fn suspect_asynchronous(&mut self) {
-        self.starts_asynchronous = true;
-    }
-
-    /// Takes note that new connections get other defaults than it has, so that it has to take its settings along.
-    pub const fn keep_old_defaults(&mut self) {
-        self.state.has_old_defaults = true;
     }
 
     /// Allows one more inspection that no read needs, or that is costly. To be called every few seconds.

@@ -32,7 +32,12 @@ impl PlanKey {
     pub(super) fn name(self) -> [u8; NAME + 1] {
         let mut name = [0; NAME + 1];
         name[..PREFIX.len()].copy_from_slice(PREFIX);
-        for (letters, byte) in name[PREFIX.len()..].chunks_exact_mut(2).zip(self.0.to_le_bytes()) {
+        for (letters, byte) in name[PREFIX.len()..]
+            .as_chunks_mut::<2>()
+            .0
+            .iter_mut()
+            .zip(self.0.to_le_bytes())
+        {
             letters.copy_from_slice(&[b'a' + (byte >> 4), b'a' + (byte & 15)]);
         }
         name

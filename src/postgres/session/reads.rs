@@ -260,6 +260,12 @@ impl Session {
         };
         let input = std::mem::take(&mut self.client.input);
         let mut rest = &input[..length];
+        if Message::first(rest, PIECE)
+            .is_ok_and(|first| first.is_some_and(|first| replica.holds_back(first, 0)))
+        {
+            (self.client.input, self.replica) = (input, Some(replica));
+            return;
+        }
         while let Ok(Some(message)) = Message::first(rest, PIECE) {
             self.send(&mut replica, Role::Replica, message, conditions);
             rest = &rest[message.bytes().len()..];

@@ -100,7 +100,7 @@ impl Session {
             return false;
         };
         let due = if let Some(carries_value) = self.lending.as_mut().and_then(|lending| lending.asks.take()) {
-            if carries_value {
+            if carries_value && primary.has_own_last_value() {
                 inspection::ask_last_value(primary);
             } else if self.state.residue.unknown() == 0 {
                 primary.sync();
@@ -110,7 +110,7 @@ impl Session {
             && std::mem::take(&mut self.prepares_to_move)
             && !self.state.residue.is_pinned_for_good()
         {
-            if self.state.has_drawn() {
+            if self.state.has_drawn() && primary.has_own_last_value() {
                 inspection::ask_last_value(primary);
             }
             self.state.due_in_pause(conditions.is_catalog_current)
@@ -213,6 +213,9 @@ impl Session {
         if self.request.is_cancelled() && !self.request.is_skipping() {
             self.refuse(&Report::CANCELLED);
         }
+        if conditions.refuses_pinning && !self.request.is_skipping() {
+            self.refuse_to_pin(message, conditions);
+        }
         if self.request.is_skipping() {
             if self.client.is_full() {
                 return Err(Step::Wait);
@@ -224,7 +227,9 @@ impl Session {
         self.route(message, input, conditions)?;
         let mut primary = self.primary.take().ok_or(Step::Primary)?;
         if primary.is_later {
-            let supplied = if primary.holds_back(message) {
+            let supplied = if primary.handover.is_some()
+                && primary.holds_back(message, self.effects_of(message, conditions))
+            {
                 Supplied::Soon
             } else {
                 self.supply(&mut primary, message, conditions)
@@ -322,9 +327,12 @@ impl Session {
                     && std::mem::take(&mut self.lacks_last_value)
                     && let Some(value) = self.state.last_value
                 {
-                    inspection::restore_last_value(value, &mut primary.peer.output);
+                    let discards = !primary.has_own_last_value();
+                    inspection::restore_last_value(value, discards, &mut primary.peer.output);
                     primary.record(Trace::Restored);
-                    primary.exchange.begin_own(Own::Other);
+                    primary
+                        .exchange
+                        .begin_own(if discards { Own::Discard } else { Own::Other });
                 }
                 if primary.exchange.owes_proxy() {
                     return Err(Step::Wait);
@@ -448,9 +456,10 @@ impl Session {
                 link.exchange.only_begins();
             }
         }
-        match alias {
-            Some(key) => write_renamed(&mut link.peer.output, message, &key.name()),
-            None => link.peer.output.extend_from_slice(message.bytes()),
+        match (alias, link.script.take_text()) {
+            (Some(key), _) => write_renamed(&mut link.peer.output, message, &key.name()),
+            (_, Some(text)) => Command::Query.write(&mut link.peer.output, &[text.as_bytes(), &[0]]),
+            _ => link.peer.output.extend_from_slice(message.bytes()),
         }
     }
 

@@ -5,8 +5,8 @@
 
 use super::Bond;
 use crate::effects::{
-    CURSORS, Effects, HIDES, LISTENS, LOCKS, PARTS, PREPARES, SETS, SETS_ANY, TEMPORARY, UNKNOWN, UNSYNCS,
-    VOLATILE, released,
+    CURSORS, Effects, HIDES, LISTENS, LOCKS, PARTS, PREPARES, SETS, SETS_ANY, TEMPORARY, UNKNOWN, VOLATILE,
+    released,
 };
 
 const HELD: [(Effects, Bond, &str); 5] = [
@@ -17,12 +17,18 @@ const HELD: [(Effects, Bond, &str); 5] = [
     (LISTENS, Bond::Listen, "a LISTEN"),
 ];
 
+/// The reason for pinning a session that has something in these parts.
+pub(super) fn bond_of(parts: Effects) -> Option<Bond> {
+    HELD.iter()
+        .find_map(|(part, bond, _)| (parts & part != 0).then_some(*bond))
+}
+
 /// What one session has on its connection to the primary, and would miss on any other.
 #[derive(Default)]
 pub(super) struct Residue {
     /// The parts in which the last inspection found something.
     held: Effects,
-    /// The parts that may have changed since, along with `HIDES`, `UNSYNCS`, `VOLATILE` and `UNKNOWN`.
+    /// The parts that may have changed since, along with `HIDES`, `VOLATILE` and `UNKNOWN`.
     suspected: Effects,
     /// What its temporary functions do, which no catalog shows.
     temporary_code: Effects,
@@ -43,9 +49,6 @@ impl Residue {
             releases |= self.temporary_code;
         }
         self.suspected |= releases | effects & (PARTS | HIDES | VOLATILE | UNKNOWN);
-        if effects & SETS != 0 {
-            self.suspected |= effects & UNSYNCS;
-        }
     }
 
     /// Records that an inspection of `parts` has found something in `held`.
@@ -54,7 +57,7 @@ impl Residue {
         if self.held & TEMPORARY == 0 {
             self.temporary_code = 0;
         }
-        self.suspected &= !(parts | SETS | UNSYNCS | if parts == PARTS { VOLATILE } else { 0 });
+        self.suspected &= !(parts | SETS | if parts == PARTS { VOLATILE } else { 0 });
     }
 
     pub(super) const fn inspection_succeeded(&mut self) {
@@ -113,9 +116,7 @@ impl Residue {
     pub(super) fn lasting_bond(&self) -> Option<Bond> {
         // A single failure may be due to a late cancel.
         let is_unknown = self.suspected & HIDES != 0 || (self.failures > 1 && self.unknown() != 0);
-        let held = HELD.iter().find(|(part, ..)| self.confirmed() & part != 0);
-        held.map(|(_, bond, _)| *bond)
-            .or(is_unknown.then_some(Bond::Unknown))
+        bond_of(self.confirmed()).or(is_unknown.then_some(Bond::Unknown))
     }
 
     /// What the session would lose with its connection, apart from the parts in `keeps`, which can be carried over.

@@ -15,7 +15,7 @@ use super::types::Schemas;
 use crate::Catalog;
 use crate::effects::{
     Effects, HIDES, LISTENS, LOCKS, PARTS, READS_ANY, READS_SETTINGS, SETS, SETS_ANY, SETS_LOCALLY,
-    TEMPORARY, UNSYNCS, VOLATILE, WRITES, released,
+    TEMPORARY, VOLATILE, WRITES, released,
 };
 use crate::frame::Message;
 use crate::sql::{Name, Traits};
@@ -67,8 +67,8 @@ pub(super) struct SessionState {
     is_setting: bool,
     /// The client has set something since its login or its last `DISCARD ALL`.
     pub(super) has_set: bool,
-    /// A new login would get other defaults from its role or database.
-    pub(super) has_old_defaults: bool,
+    /// It has called `currval` or `lastval` where it could have got another session's value.
+    pub(super) has_recalled: bool,
     pub(super) login: LoginSettings,
     spent: u8,
     /// What `lastval` gave at the last inspection in a pause, and whether it may have changed since.
@@ -77,7 +77,6 @@ pub(super) struct SessionState {
     /// Version of the catalog that was last seen.
     catalog: u64,
     is_catalog_current: bool,
-    logins: u64,
     generation: u64,
     /// That catalog's hash of the functions that no reset cleans up after.
     pub(super) hidden: u64,
@@ -90,6 +89,15 @@ impl SessionState {
             login: LoginSettings::new(&told, Vec::new()),
             told,
             ..Self::default()
+        }
+    }
+
+    /// Takes what a login trigger has set as if the client had set it, which is how the server treats it too.
+    pub(super) fn adopt_triggered(&mut self) {
+        let triggered = self.told.login.as_ref().map(|login| login.triggered());
+        if let Some(triggered) = triggered.filter(|all| !all.is_empty()) {
+            self.names.extend(triggered.iter().map(|(name, _)| name.clone()));
+            (self.findings.own, self.has_set, self.is_altered) = (triggered.into(), true, true);
         }
     }
 
@@ -130,7 +138,9 @@ impl SessionState {
     pub(super) fn failed(&mut self) {
         self.is_resetting = false;
         if std::mem::take(&mut self.is_setting) {
-            self.names.retain(|name| name.contains(&b'.'));
+            // The server does not list a value as set that it had anyway when the session came to this connection.
+            let was_read = |name: &Name| self.findings.own.iter().any(|(known, _)| known == name);
+            self.names.retain(|name| name.contains(&b'.') || was_read(name));
             self.residue.add(SETS_ANY);
         }
     }
@@ -160,8 +170,6 @@ impl SessionState {
         }
         if std::mem::replace(&mut self.catalog, catalog.version) != catalog.version {
             self.login.note_midway(&catalog.resets);
-            let logins = std::mem::replace(&mut self.logins, catalog.logins());
-            self.has_old_defaults |= logins != 0 && logins != self.logins;
             (self.is_proven, self.is_stale, self.in_transaction) = (false, true, None);
         }
     }
@@ -177,7 +185,7 @@ impl SessionState {
             (self.findings.own, self.is_stale) = (Settings::default(), true);
         }
         self.residue.discard();
-        (self.has_set, self.has_old_defaults) = (false, false);
+        self.has_set = false;
         (self.channels, self.last_value, self.has_drawn) = (Vec::new(), None, false);
     }
 
@@ -318,7 +326,11 @@ impl SessionState {
 
     /// What a connection has to be given after its login or a reset. `is_alike` if it has the defaults of the session anyway.
     pub(super) fn assignments(&self, backend: &Backend, is_alike: bool) -> Assignments {
-        let mut all = self.login.assignments(|_| backend.is_anonymous);
+        let mut all = Assignments::default();
+        if let Some((own, other)) = self.told.login.as_ref().zip(backend.greeting.login.as_ref()) {
+            own.add_differences(other, &mut all);
+        }
+        self.login.add_to(&mut all, |_| backend.is_anonymous);
         for ((name, told), own) in FORMATS
             .iter()
             .zip(&self.told.formats)
@@ -328,7 +340,7 @@ impl SessionState {
                 all.add(name, told);
             }
         }
-        if self.has_old_defaults || !is_alike {
+        if !is_alike {
             for (name, digits) in self
                 .settings()
                 .into_iter()
@@ -356,10 +368,6 @@ impl SessionState {
     /// True if an inspection would lack the names of the settings that its last code has set.
     pub(super) const fn awaits_catalog(&self) -> bool {
         self.residue.is_ahead_of_catalog() && !self.is_catalog_current
-    }
-
-    pub(super) const fn may_be_asynchronous(&self) -> bool {
-        self.residue.suspected() & UNSYNCS != 0 || self.findings.is_asynchronous
     }
 
     /// Takes note of a `ParameterStatus` that the client gets.

@@ -13,6 +13,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::message::{Command, Response, Target};
 use super::{Conditions, PIECE};
 use crate::Catalog;
+use crate::effects::FETCHES;
 use crate::frame::{self, Message};
 use crate::sql::{Name, Traits};
 
@@ -89,6 +90,10 @@ impl Statement {
         while let (name, Some(facts)) = (frame::text(&mut rest), rest.split_off(..18)) {
             // Without its table and its format.
             hash = xxh3_64_with_seed(&facts[6..16], xxh3_64_with_seed(name, hash));
+        }
+        // The columns of a `FETCH` are those of whichever cursor has that name.
+        if !is_of_parameters && self.traits.borrow().0.has(FETCHES) {
+            return true;
         }
         let known = &self.shape[usize::from(is_of_parameters)];
         known.set(known.get().or(Some(hash)));

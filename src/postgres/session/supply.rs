@@ -8,9 +8,11 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use super::cleanup::Trace;
 use super::exchange::{Owed, Unsynced};
 use super::inspection;
 use super::link::Link;
+use super::login_settings::Script;
 use super::message::{Command, Status, Target};
 use super::plans::PlanKey;
 use super::statements::{self, Statement};
@@ -45,8 +47,14 @@ pub(super) enum Lack {
     CleanList,
     /// The schemas of the session's search path, as the server sees them.
     Schemas,
+    /// The sequences from which its transaction has drawn.
+    Drawn,
+    /// Sequences without the values of other sessions.
+    Sequences,
     /// The knowledge of what the session would have to take to another connection.
     Inspection,
+    /// Room in the pool for one more pinned session.
+    Room,
     /// A connection that has just logged in.
     Login(Report),
 }
@@ -86,11 +94,27 @@ impl Session {
                 link.ask_for_schemas();
                 finish(link);
             }
+            Lack::Drawn => {
+                link.ask_for_drawn();
+                finish(link);
+            }
+            Lack::Sequences => {
+                self.state.has_recalled = true;
+                link.discard_sequences();
+                finish(link);
+            }
             Lack::Inspection => {
                 let parts = self.state.residue.unknown();
                 self.state.question(parts, false, conditions.catalog).send(link);
             }
             Lack::Responses => {}
+            // The server would not skip a Query.
+            Lack::Room if Command::of(message) == Command::Query => return Supplied::No(Report::NOT_PINNED),
+            Lack::Room => {
+                self.news.was_not_pinned = true;
+                link.fail_as_not_pinned();
+                return Supplied::Yes;
+            }
             Lack::LoginSettings => self.state.login.apply_again(link),
             Lack::Statement(statement, _) if outdated.as_ref() == Some(&statement.name) => {
                 link.fail_as_outdated();
@@ -157,7 +181,10 @@ impl Session {
             Command::Parse if self.is_missing(link, &name) => return Err(Lack::Name(name)),
             Command::Parse | Command::Query => {
                 let traits = self.lex(message, conditions);
-                let result = self.check_text(link, &traits, command == Command::Query);
+                let result = match command {
+                    Command::Query => self.check_query(link, &traits, message, conditions),
+                    _ => self.check_text(link, &traits, false),
+                };
                 self.lexed = Some(traits);
                 return result;
             }
@@ -166,6 +193,7 @@ impl Session {
         let own = self.statements.get(&name).filter(|_| !name.is_empty());
         if let Some(statement) = own.filter(|statement| !link.has(statement)) {
             let traits = statement.traits(conditions.catalog);
+            self.check_list(link, &traits)?;
             link.alias = link
                 .plan_key(statement, traits.effects, conditions.catalog.generation)
                 .filter(|_| conditions.knows(&traits));
@@ -182,18 +210,59 @@ impl Session {
             return Ok(());
         };
         let (traits, runs) = (statement.traits(conditions.catalog), command == Command::Bind);
+        if runs {
+            self.check_recalls(link, &traits, message.content())?;
+            self.check_pin(&traits, conditions)?;
+        }
         match runs && traits.has(BINDS_SETTINGS) {
             true => self.check_text(link, &traits.bound(message.content()), runs),
             false => self.check_text(link, &traits, runs),
         }
     }
 
+    fn check_query(
+        &mut self,
+        link: &mut Link,
+        traits: &Traits,
+        query: Message<'_>,
+        conditions: &Conditions<'_>,
+    ) -> Result<(), Lack> {
+        self.check_recalls(link, traits, &[])?;
+        self.check_pin(traits, conditions)?;
+        if !traits.has(RESETS_MIDWAY) || !link.backend.is_anonymous || self.can_change_connection() {
+            return self.check_text(link, traits, true);
+        }
+        // The results that are to be hidden have to be the next ones.
+        if link.exchange.owes_client() {
+            return Err(Lack::Responses);
+        }
+        let text = Some(frame::text(&mut query.content()))
+            .filter(|text| query.missing() == 0 && self.state.told.can_lex(text));
+        link.script =
+            (text.and_then(|text| self.state.login.script(text, conditions.catalog))).unwrap_or_default();
+        let result = self.check_text(link, traits, true);
+        if result.is_err() {
+            link.script = Script::default();
+        }
+        result
+    }
+
+    /// Succeeds unless a statement would pin the session although its pool cannot afford that.
+    fn check_pin(&mut self, traits: &Traits, conditions: &Conditions<'_>) -> Result<(), Lack> {
+        match (self.new_bond(traits.effects), &mut self.lending) {
+            (Some(_), Some(_)) if conditions.refuses_pinning => return Err(Lack::Room),
+            (Some(bond), Some(lending)) => lending.expected = Some(bond),
+            _ => {}
+        }
+        Ok(())
+    }
+
     fn is_missing(&self, link: &Link, name: &Name) -> bool {
         !name.is_empty() && self.statements.get(name).is_some() && !link.backend.prepared.contains_key(name)
     }
 
-    /// The same for the SQL of the message, which it either `runs` or only prepares.
-    fn check_text(&mut self, link: &mut Link, traits: &Traits, runs: bool) -> Result<(), Lack> {
+    /// Succeeds unless the statement sees the list of prepared ones, and that can still be made the session's own.
+    fn check_list(&self, link: &Link, traits: &Traits) -> Result<(), Lack> {
         if traits.has(LISTS) && !link.backend.plans.is_empty() {
             return Err(Lack::CleanList);
         }
@@ -204,6 +273,12 @@ impl Session {
         {
             return Err(Lack::All);
         }
+        Ok(())
+    }
+
+    /// The same as [`Self::check_message`] for the SQL of the message, which it either `runs` or only prepares.
+    fn check_text(&mut self, link: &mut Link, traits: &Traits, runs: bool) -> Result<(), Lack> {
+        self.check_list(link, traits)?;
         if let Some(name) = traits.deallocated.iter().find(|name| self.is_missing(link, name)) {
             return Err(Lack::Name(name.clone()));
         }
@@ -235,14 +310,21 @@ impl Session {
     fn check_resets(&mut self, link: &mut Link, traits: &Traits) -> Result<(), Lack> {
         let taken = self.state.login.taken_by(traits.resets());
         if link.backend.is_anonymous && !taken.is_empty() && self.lending.is_some() {
-            if traits.has(RESETS_MIDWAY) && self.state.login.note_midway(traits.resets()) {
+            if traits.has(RESETS_MIDWAY)
+                && !link.script.is_ready()
+                && self.state.login.note_midway(traits.resets())
+            {
                 return Err(Lack::Login(Report::NOT_RESET));
             }
             // The next error has to be one that undoes this reset.
             if link.exchange.has_unit_under_way() {
                 return Err(Lack::Responses);
             }
-            (link.lacking, link.is_untold) = (taken, true);
+            if link.script.is_ready() {
+                link.record(Trace::Restored);
+            } else {
+                (link.lacking, link.is_untold) = (taken, true);
+            }
         }
         if self.state.is_altered && traits.resets().iter().any(|name| **name == *ALL) {
             link.plan_context = None;

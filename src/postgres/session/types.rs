@@ -9,12 +9,12 @@
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::Session;
 use super::cleanup::Trace;
 use super::exchange::{Owed, Unsynced};
 use super::link::Link;
 use super::message::Status;
 use super::supply::Lack;
-use super::{Session, inspection};
 use crate::Report;
 use crate::effects::{BEGINS, DEFINES, Effects, HIDES, MISTYPED, PARTS, REPATHS, SETS, SETS_ANY, TYPED};
 use crate::frame::Message;
@@ -47,14 +47,7 @@ impl Schemas {
 impl Link {
     /// Asks for the schemas between two messages of the client.
     pub(super) fn ask_for_schemas(&mut self) {
-        inspection::run(
-            &mut self.peer.output,
-            "select pg_catalog.current_schemas(false)",
-            &[],
-        );
-        self.exchange.expect_aside(inspection::MESSAGES_OF_RUN - 2);
-        self.exchange.expect(Owed::Schemas);
-        self.exchange.expect_aside(1);
+        self.run_aside("select pg_catalog.current_schemas(false)", Owed::Schemas);
     }
 }
 

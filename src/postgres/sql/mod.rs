@@ -4,6 +4,8 @@
 
 mod code;
 mod remembered;
+mod resets;
+mod sequences;
 mod set_config;
 mod settings;
 mod signal;
@@ -14,6 +16,7 @@ mod token;
 
 use squawk_lexer::TokenKind;
 
+pub(crate) use self::resets::{SettingStatement, setting_statements};
 use self::settings::Changes;
 pub(crate) use self::settings::{ALL, affects_plans};
 pub use self::signal::Signal;
@@ -22,10 +25,10 @@ pub(crate) use self::token::{Name, names};
 use self::token::{Token, tokens};
 use crate::Catalog;
 use crate::effects::{
-    BEGINS, CALLS, CURSORS, DEFINES, DIFFERS, DRAWS, Effects, FOLDS, HIDDEN, HIDES, INSERTS, ISOLATES,
-    LISTENS, LISTS, LOCKS, NEEDS_PRIMARY, NEVER_ON_REPLICA, PARTS, PREPARES, RECALLS, REPATHS, RESETS_MIDWAY,
-    SERIAL, SETS, SETS_ANY, TEMPORARY, TIMED, TRANSIENT, UNKNOWN, UNREADABLE, UNSYNCS, WANTS_PRIMARY,
-    WANTS_REPLICA, WRITES, releases,
+    BEGINS, CALLS, CURSORS, DEFINES, DIFFERS, DRAWS, Effects, FETCHES, FOLDS, HIDDEN, HIDES, INSERTS,
+    ISOLATES, LISTENS, LISTS, LOCKS, NEEDS_PRIMARY, NEVER_ON_REPLICA, PARTS, PREPARES, REPATHS,
+    RESETS_MIDWAY, SEEDS, SERIAL, SETS, SETS_ANY, TEMPORARY, TIMED, TRANSIENT, UNKNOWN, UNREADABLE, UTILITY,
+    WANTS_PRIMARY, WANTS_REPLICA, WRITES, releases,
 };
 
 /// Why a read goes to the primary.
@@ -178,7 +181,8 @@ impl Traits {
             b"begin" | b"start" => (Kind::Neutral, BEGINS),
             b"savepoint" | b"release" | b"show" => (Kind::Neutral, 0),
             b"commit" if has(&["prepared"]) => (Kind::Write, 0),
-            b"commit" | b"end" | b"rollback" | b"abort" | b"fetch" | b"move" => (Kind::Control, 0),
+            b"commit" | b"end" | b"rollback" | b"abort" | b"move" => (Kind::Control, 0),
+            b"fetch" => (Kind::Control, FETCHES),
             // It leaves the role as it is.
             b"reset" if has(&["all"]) => {
                 self.add_reset(ALL);
@@ -234,6 +238,21 @@ impl Traits {
         self.statements += 1;
         self.kind = self.kind.max(kind);
         self.effects |= effects | if kind == Kind::Write { WRITES } else { 0 };
+        if matches!(
+            &*first,
+            b"alter"
+                | b"call"
+                | b"cluster"
+                | b"create"
+                | b"discard"
+                | b"do"
+                | b"drop"
+                | b"reindex"
+                | b"vacuum"
+        ) || (matches!(&*first, b"commit" | b"rollback") && has(&["prepared"]))
+        {
+            self.effects |= UTILITY;
+        }
         // These name things without running them.
         let only_names = is_routine || matches!(&*first, b"drop" | b"grant" | b"revoke" | b"comment");
         if matches!(kind, Kind::Read | Kind::Write) && !only_names {
@@ -247,6 +266,9 @@ impl Traits {
                 kind == Kind::Read,
                 catalog,
             );
+        }
+        if catalog.caches != 0 && self.effects & DRAWS == DRAWS {
+            self.add_draws(&first, rest, catalog);
         }
         if &*first == b"call" && self.has(UNKNOWN) {
             self.effects |= catalog.unreadable();
@@ -334,15 +356,15 @@ impl Traits {
             // These run SQL that they get as a string.
             (b"query_to_xml" | b"query_to_xml_and_xmlschema" | b"ts_stat" | b"ts_rewrite", Some(_)) => CALLS,
             (b"current_setting", Some(arguments)) => self.current_setting(arguments, catalog),
-            (b"setseed", Some(_)) => HIDDEN,
-            (b"pg_settings", _) if self.has(WRITES) => SETS_ANY | UNSYNCS,
+            (b"setseed", Some(_)) => SEEDS,
+            (b"pg_settings", _) if self.has(WRITES) => SETS_ANY,
             (b"pg_prepared_statements", _) => DIFFERS | LISTS,
             (b"insert" | b"default", _) => INSERTS,
-            (b"nextval" | b"setval", Some(_)) => WRITES | DRAWS,
+            (b"nextval" | b"setval", Some(_)) => WRITES | DRAWS | catalog.caches,
             (b"pg_notify", Some(_)) => WRITES,
             // This function of pg_trgm is another way to write a `SET`.
             (b"set_limit", Some(_)) => self.setting(b"pg_trgm.similarity_threshold"[..].into(), false),
-            (b"currval" | b"lastval", Some(_)) => RECALLS,
+            (b"currval" | b"lastval", Some(arguments)) => self.add_recall(name, arguments, catalog),
             // Replicas do not get command IDs.
             (b"information_schema" | b"cmin" | b"cmax" | b"xmax", _) => DIFFERS,
             // What is in that schema is judged by its own name.

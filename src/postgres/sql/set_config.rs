@@ -118,7 +118,7 @@ impl Call {
 }
 
 /// The parameters in the content of a Bind, as far as they are there. A null is `None`.
-fn parameters(mut bind: &[u8]) -> Vec<Option<&[u8]>> {
+pub(super) fn parameters(mut bind: &[u8]) -> Vec<Option<&[u8]>> {
     let count = |rest: &mut &[u8]| {
         Some(usize::from(u16::from_be_bytes(
             rest.split_off(..2)?.try_into().ok()?,

@@ -3,13 +3,14 @@
 use squawk_lexer::TokenKind;
 
 use super::Traits;
+use super::sequences::Recalled;
 use super::set_config::Call;
 use super::signal::SignalCall;
 use super::token::{Name, Token};
 use crate::Catalog;
 use crate::effects::{
-    DIFFERS, Effects, HIDDEN, ISOLATES, READS_ANY, READS_SETTINGS, REPARSES, REPATHS, RESETS_MIDWAY, SETS,
-    SETS_LOCALLY, UNSYNCS,
+    DIFFERS, Effects, HIDDEN, ISOLATES, READS_ANY, READS_SETTINGS, REPARSES, REPATHS, RESETS_MIDWAY, SEEDS,
+    SETS, SETS_LOCALLY,
 };
 
 /// Among the [resets](Traits::resets), this stands for every setting except the role.
@@ -23,6 +24,9 @@ pub(super) struct Changes {
     /// Functions that the catalog lacks, and whose changes are therefore not known yet.
     pub(super) unknown: Vec<Name>,
     pub(super) signal: Option<SignalCall>,
+    /// Sequences from which it draws unless it affects no row.
+    pub(super) drawn: Vec<Name>,
+    pub(super) recalled: Vec<Recalled>,
 }
 
 impl Traits {
@@ -116,8 +120,7 @@ impl Traits {
     pub(super) fn setting(&mut self, mut name: Name, is_local: bool) -> Effects {
         name.make_ascii_lowercase();
         let effects = match &*name {
-            b"synchronous_commit" => UNSYNCS,
-            b"seed" => return HIDDEN,
+            b"seed" => return SEEDS,
             b"transaction_isolation" | b"transaction_read_only" | b"transaction_deferrable" => {
                 return ISOLATES;
             }
@@ -125,7 +128,7 @@ impl Traits {
             b"session_authorization" => REPATHS | REPARSES,
             _ if is_plain(&name) && affects_plans(&name) => REPARSES,
             _ if is_plain(&name) => 0,
-            _ if is_local => return SETS_LOCALLY | DIFFERS | UNSYNCS | REPARSES | REPATHS,
+            _ if is_local => return SETS_LOCALLY | DIFFERS | REPARSES | REPATHS,
             _ => return HIDDEN,
         };
         self.settings.push(name);

@@ -132,7 +132,7 @@ fn effects_on_the_session_are_found() {
         ("set transaction read only", 0, None),
         (
             "set local synchronous_commit = off",
-            SETS_LOCALLY | UNSYNCS,
+            SETS_LOCALLY,
             Some("synchronous_commit"),
         ),
         ("select set_config('a.b', f(1, true), false)", SETS, Some("a.b")),
@@ -214,7 +214,7 @@ fn effects_on_the_session_are_found() {
         ("do $$ begin execute s; end $$", UNREADABLE | DEFINES, None),
         ("do $$ pass $$ language plpython3u", HIDDEN | DEFINES, None),
     ] {
-        let relevant = (crate::effects::CHANGES_SESSION | UNSYNCS | DEFINES) & !WRITES;
+        let relevant = (crate::effects::CHANGES_SESSION | DEFINES) & !WRITES;
         let found = traits(text);
         assert_eq!(
             (

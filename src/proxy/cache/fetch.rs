@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_cache::{
-    Audience, Content, ContentWriter, Entry, Exchange, Failure, Progress, Settings, Store, Terms, Ticket,
-    Wishes, judge, merge_not_modified,
+    Audience, Content, ContentWriter, Entry, Exchange, Failure, PATIENCE, Progress, Settings, Store, Terms,
+    Ticket, Wishes, judge, merge_not_modified,
 };
 use bellwether_consistency::group::cached::Provenance;
 use bellwether_core::{Moment, Reason};
@@ -38,10 +38,6 @@ use crate::request::view::ConnectionView;
 /// The longest time for which a fetch goes on without its client, which matters on a route without a timeout.
 const WITHOUT_CLIENT: Duration = Duration::from_secs(60);
 
-/// How long requests wait for the head of a response if its URL has never had a shareable one. A long poll would otherwise keep
-/// all other clients away from the service until it ends.
-const TRIAL: Duration = Duration::from_secs(5);
-
 pub(super) struct Fetch {
     cluster: ClusterId,
     store: Arc<Store>,
@@ -55,6 +51,8 @@ pub(super) struct Fetch {
     stored: Option<Arc<Entry>>,
     /// True if the request has the condition of that entry, so that a 304 is about the entry and not about the client's copy.
     is_validating: bool,
+    /// The time after which its client prefers the stored entry.
+    patience: Option<Duration>,
 }
 
 pub(super) enum Fetched {
@@ -62,6 +60,8 @@ pub(super) enum Fetched {
     /// The response goes to the client as it comes. There is no reason if it was never meant to be stored.
     Passed(Forwarded, Option<NotStored>),
     Failed(Reason),
+    /// It was given up in favour of the stored entry.
+    Overdue,
 }
 
 /// A response whose body is in the cache's memory, or on its way there.
@@ -136,7 +136,14 @@ impl Fetch {
             ticket,
             stored,
             is_validating,
+            patience: None,
         }
+    }
+
+    /// Gives the fetch up if it takes longer than this.
+    pub(super) const fn with_patience(mut self, patience: Option<Duration>) -> Self {
+        self.patience = patience;
+        self
     }
 
     pub(super) async fn run_for_client(self, request: &Request<'_>, cx: &mut RequestCx) -> Fetched {
@@ -155,7 +162,7 @@ impl Fetch {
                 sender.closed().await;
                 let until = match trial {
                     None => wheel.now().plus(WITHOUT_CLIENT),
-                    Some(trial) if trial.has_waiters() => began.plus(TRIAL),
+                    Some(trial) if trial.has_waiters() => began.plus(PATIENCE),
                     // The service has to learn that the client has left, or it may hand a message to nobody.
                     Some(_) => return,
                 };
@@ -197,7 +204,7 @@ impl Fetch {
                 () = wheel.sleep_until(wheel.now().plus(limit)) => Fetched::Failed(Reason::UpstreamTimeout),
             };
             let failure = match fetched {
-                Fetched::Kept(_) => None,
+                Fetched::Kept(_) | Fetched::Overdue => None,
                 Fetched::Passed(forwarded, _) => {
                     let failure = Failure::of_status(forwarded.head.status.as_u16());
                     forwarded.discard();
@@ -218,27 +225,41 @@ impl Fetch {
         let requested = cx.worker.tools.wheel.now();
         if let Some(edge) = &mut cx.edge {
             edge.cache.notes = Some(Box::default());
+            edge.cache.tried = (self.ticket.as_ref()).map(|ticket| Arc::clone(&ticket.history().tried));
         }
         let (wheel, target) = (cx.worker.tools.wheel.clone(), Target::Cluster(self.cluster));
         let end_trial = async {
+            // A long poll would otherwise keep all other clients away from the service until it ends.
             if let Some(ticket) = self.ticket.as_mut().filter(|ticket| ticket.trial().is_some()) {
-                wheel.sleep_until(requested.plus(TRIAL)).await;
+                wheel.sleep_until(requested.plus(PATIENCE)).await;
                 ticket.stop_coalescing();
             }
-            pending().await
+            match self.patience {
+                Some(patience) => wheel.sleep_until(requested.plus(patience)).await,
+                None => pending().await,
+            }
         };
         let forwarded = tokio::select! {
             biased;
-            forwarded = attempts::attempts(request, cx, &target, &mut self.outgoing) => forwarded,
-            never = end_trial => never,
+            forwarded = attempts::attempts(request, cx, &target, &mut self.outgoing) => Some(forwarded),
+            () = end_trial => None,
         };
-        let notes = cx.edge.as_mut().and_then(|edge| edge.cache.notes.take());
+        let notes = cx.edge.as_mut().and_then(|edge| {
+            edge.cache.tried = None;
+            edge.cache.notes.take()
+        });
         let notes = notes.map(|notes| notes.into_inner()).unwrap_or_default();
         let forwarded = match forwarded {
-            Ok(forwarded) => forwarded,
-            Err(reason) => {
+            Some(Ok(forwarded)) => forwarded,
+            Some(Err(reason)) => {
                 self.release_after(cx, reason);
                 return Fetched::Failed(reason);
+            }
+            None => {
+                if let (Some(ticket), Some(stored)) = (&mut self.ticket, &self.stored) {
+                    ticket.give_up(stored);
+                }
+                return Fetched::Overdue;
             }
         };
         let arrival = Arrival {
@@ -250,11 +271,12 @@ impl Fetch {
             Fetched::Kept(Kept { head, not_stored, .. })
             | Fetched::Passed(Forwarded { head, .. }, not_stored) => {
                 head.headers.append_all(&notes.given);
-                if let Some(reason) = not_stored {
-                    report::not_stored(&cx.worker, request.route, *reason);
+                // Only the client's own task can tell which headers are in the way.
+                if let Some(reason) = not_stored.filter(|reason| *reason != NotStored::Credentials) {
+                    report::not_stored(&cx.worker, request.route, reason);
                 }
             }
-            Fetched::Failed(_) => {}
+            Fetched::Failed(_) | Fetched::Overdue => {}
         }
         fetched
     }
@@ -307,7 +329,7 @@ impl Fetch {
                     not_stored,
                 })
             }
-            (StatusCode::NOT_MODIFIED | StatusCode::PARTIAL_CONTENT, _) => {
+            (StatusCode::NOT_MODIFIED, _) => {
                 self.consider_whole(cx, &forwarded.head.headers, &arrival);
                 Fetched::Passed(forwarded, None)
             }
@@ -397,26 +419,19 @@ impl Fetch {
             }
             Err(reason) => Err(reason),
         };
-        let entry = entry.inspect_err(|_| self.refuse(head.status))?;
+        let entry = entry.inspect_err(|reason| self.refuse(head.status, *reason))?;
         let is_shareable = entry.terms.freshness.is_shareable(&self.settings);
         self.ticket.ok_or(NotStored::NoRoom)?.finish(&entry, is_shareable)
     }
 
-    /// Learns from a 304 or a 206 whether it is worth asking for the whole response next time.
+    /// Learns from a 304 whether it is worth asking for the whole response next time.
     fn consider_whole(&mut self, cx: &RequestCx, headers: &Headers, arrival: &Arrival) {
-        let total = |range: &str| range.rsplit_once('/')?.1.parse::<u64>().ok();
-        let fits = headers.get(header::CONTENT_RANGE).is_none_or(|range| {
-            range
-                .as_str()
-                .and_then(total)
-                .is_some_and(|total| total <= self.settings.largest_body())
-        });
         let is_storable = judge(
             &self.exchange(cx, StatusCode::OK, headers, arrival),
             &self.settings,
         )
         .is_ok();
-        if let Some(ticket) = self.ticket.as_ref().filter(|_| fits && is_storable) {
+        if let Some(ticket) = self.ticket.as_ref().filter(|_| is_storable) {
             ticket.invite();
         }
     }
@@ -442,7 +457,7 @@ impl Fetch {
         let (writer, entry) = match prepared.await {
             Ok(prepared) => prepared,
             Err(reason) => {
-                self.refuse(forwarded.head.status);
+                self.refuse(forwarded.head.status, reason);
                 return Fetched::Passed(forwarded, Some(reason));
             }
         };
@@ -473,12 +488,14 @@ impl Fetch {
     }
 
     /// Lets the waiting requests go on after a response that is not stored.
-    fn refuse(&mut self, status: StatusCode) {
+    fn refuse(&mut self, status: StatusCode, reason: NotStored) {
         let Some(ticket) = &mut self.ticket else {
             return;
         };
         // A page that has been deleted or made private must not come back during the next outage.
-        let is_about_resource = !status.is_server_error() && !matches!(status.as_u16(), 408 | 429);
+        let is_about_resource = !(status.is_server_error()
+            || matches!(status.as_u16(), 408 | 429)
+            || (status.is_success() && reason == NotStored::Credentials));
         if let Some(stored) = self.stored.as_ref().filter(|_| is_about_resource) {
             ticket.discard(stored);
         }

@@ -11,9 +11,8 @@ use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Duration;
 
-use bellwether_cache::{ContentWriter, Entry, Failure, Progress, Ticket};
+use bellwether_cache::{ContentWriter, Entry, Failure, PATIENCE, Progress, Ticket};
 use bellwether_core::Reason;
 use bellwether_net::wheel::Timer;
 use bellwether_snapshot::Route;
@@ -25,9 +24,6 @@ use super::body::Remainder;
 use super::report;
 use crate::forward::body::Body;
 use crate::worker::Worker;
-
-/// How long after the head other requests rely on this body. It may be an endless stream, or its endpoint may hang.
-const PATIENCE: Duration = Duration::from_secs(5);
 
 pub(super) struct Fill {
     pub(super) body: Body,
@@ -69,6 +65,7 @@ impl Fill {
     async fn run(mut self) {
         let wheel = &self.worker.tools.wheel;
         let patience = wheel.timer();
+        // The body may be an endless stream, or its endpoint may hang.
         patience.set(wheel.recent().plus(PATIENCE));
         let stored = match poll_fn(|task| self.poll_body(task, &patience)).await {
             Ok(()) => {

@@ -7,7 +7,8 @@ use std::borrow::Cow;
 use std::sync::Arc;
 
 use bellwether_cache::{
-    Audience, CacheStatus, Entry, Key, RequestKind, Selecting, Settings, Store, Wishes, names_credentials,
+    Audience, CacheStatus, Entry, Key, KeyRules, RequestKind, Selecting, Settings, Store, Wishes,
+    is_health_check,
 };
 use bellwether_cluster::Cluster;
 use bellwether_consistency::group::{CapPreference, ConsistencyLevel, Operation};
@@ -55,7 +56,8 @@ impl<'a> Lookup<'a> {
             && cx.replay.is_empty()
             && route.operation.fixed != Some(Operation::Write);
         // The proxy's own requests, such as those to a login service, have no listener.
-        if !is_read || !entered.is_ordinary() || view.listener().is_none() {
+        if !is_read || !entered.is_ordinary() || view.listener().is_none() || is_health_check(entered.path())
+        {
             return None;
         }
         let cluster = view.snapshot.cluster(cluster_id)?;
@@ -90,10 +92,12 @@ impl<'a> Lookup<'a> {
         let Request {
             view, route, entered, ..
         } = *self.request;
+        let (rules, request) = (self.key_rules(), self.request);
         let key = &mut self.key;
         key.add_route(&route.name, self.rules.version, &self.cluster.name);
         key.add(&[edge.scheme as u8]);
         key.add(entered.host().as_bytes());
+        rules.add_to_key(|| request.key_source(cx, headers), key);
         let mut add = |name: &[u8], value: &[u8]| {
             key.add(name);
             key.add(value);
@@ -149,14 +153,21 @@ impl<'a> Lookup<'a> {
         &self.rules.settings
     }
 
+    pub(super) fn key_rules(&self) -> KeyRules<'a> {
+        KeyRules {
+            ignored: &self.rules.ignored,
+            keyed: &self.rules.keyed,
+            selecting: [&self.rules.selecting, &self.cluster.settings.hash_on],
+        }
+    }
+
     /// True if the request has a range and the stored response is compressed. Only the service knows whether such a range counts
     /// the bytes before or after compression.
     #[inline]
-    pub(super) fn wants_part_of_compressed(&self, cx: &RequestCx, headers: &Headers) -> bool {
-        self.wishes.kind == RequestKind::Conditional
+    pub(super) fn wants_part_of_compressed(&self, headers: &Headers, entry: &Entry) -> bool {
+        self.wishes.kind == RequestKind::Unchangeable
             && headers.contains_key(header::RANGE)
-            && (self.store.find(&self.key, &selecting(cx, headers)))
-                .is_some_and(|entry| entry.headers.contains_key(header::CONTENT_ENCODING))
+            && entry.headers.contains_key(header::CONTENT_ENCODING)
     }
 
     /// The response to the usual hit, which needs no waiting: a fresh entry from a cluster without a leader.
@@ -168,7 +179,8 @@ impl<'a> Lookup<'a> {
         let entry = self.store.find(&self.key, &selecting(cx, headers))?;
         let now = cx.worker.tools.wheel.recent();
         if !entry.terms.freshness.is_fresh(self.settings(), &self.wishes, now)
-            || !(entry.terms.is_public || self.audience(cx, headers) == Audience::Anonymous)
+            || !(is_for(&entry, Audience::Credentialed) || is_for(&entry, self.audience(cx, headers)))
+            || self.wants_part_of_compressed(headers, &entry)
         {
             return None;
         }
@@ -188,26 +200,38 @@ impl<'a> Lookup<'a> {
 
     /// Whether the service, or an access rule, can tell who is asking.
     pub(super) fn audience(&self, cx: &RequestCx, headers: &Headers) -> Audience {
-        let Some(edge) = &cx.edge else {
+        let Some(edge) = cx.edge.as_deref().filter(|edge| !self.is_identified(cx, edge)) else {
             return Audience::Credentialed;
         };
+        let telling = self.telling_lines(edge, headers).map(|(audience, _)| audience);
+        telling.max().unwrap_or(Audience::Anonymous)
+    }
+
+    /// True if the client has logged in, or has a certificate of which the service learns.
+    pub(super) fn is_identified(&self, cx: &RequestCx, edge: &EdgeRequest) -> bool {
         let view = self.request.view;
-        let has_logged_in = edge.user.is_some()
+        edge.user.is_some()
             || !edge.identity.is_empty()
-            || view.logins.endpoint(cx.client_ip, self.cluster).is_some();
-        let has_certificate = view.client_cert.is_some()
-            || (self.rules.passes_certificate && cx.peer.tls.as_ref().is_some_and(|tls| tls.chain.is_some()));
-        let edits = self.request.route.request_edits(edge.share);
-        let is_sent = |line: &HeaderLine<'_>| !edits.replaced().any(|name| line.is(name));
-        let has_header = || {
-            // A header that has been removed as forgeable may still choose the endpoint.
-            let as_sent = edge.as_sent.iter().flat_map(Headers::lines);
-            (headers.lines().chain(as_sent)).any(|line| names_credentials(&line) && is_sent(&line))
-        };
-        match has_logged_in || has_certificate || has_header() {
-            true => Audience::Credentialed,
-            false => Audience::Anonymous,
-        }
+            || view.logins.endpoint(cx.client_ip, self.cluster).is_some()
+            || view.client_cert.is_some()
+            || (self.rules.passes_certificate && cx.peer.tls.as_ref().is_some_and(|tls| tls.chain.is_some()))
+    }
+
+    /// The lines by which the service may tell who is asking, each with the audience that it makes.
+    #[inline]
+    pub(super) fn telling_lines<'h>(
+        &self,
+        edge: &'h EdgeRequest,
+        headers: &'h Headers,
+    ) -> impl Iterator<Item = (Audience, HeaderLine<'h>)> {
+        let (rules, edits) = (self.key_rules(), self.request.route.request_edits(edge.share));
+        // A header that has been removed as forgeable may still choose the endpoint.
+        let lines = headers
+            .lines()
+            .chain(edge.as_sent.iter().flat_map(Headers::lines));
+        (lines.map(move |line| (rules.audience_of(&line), line))).filter(move |(audience, line)| {
+            *audience > Audience::Anonymous && !edits.replaced().any(|name| line.is(name))
+        })
     }
 }
 
@@ -218,10 +242,9 @@ pub(super) fn selecting<'h>(cx: &RequestCx, headers: &'h Headers) -> Selecting<'
     }
 }
 
-/// True if requests of this audience may get the entry. A page that was made for strangers would make a user appear to be
-/// logged out, so the rule for storing also applies to reading.
+/// True if requests of this audience may get the entry.
 pub(super) fn is_for(entry: &Entry, audience: Audience) -> bool {
-    audience == Audience::Anonymous || entry.terms.is_public
+    audience <= entry.terms.audience
 }
 
 /// The parameters of a `Forwarded` header that say what was asked for, rather than by whom.

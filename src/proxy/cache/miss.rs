@@ -1,34 +1,37 @@
 //! A request that is not a plain hit.
 //!
 //! It looks at the entry, and then either gets that, waits for the fetch of another request, or fetches the response itself.
-//! If the service fails, it looks for an entry that may replace the error.
+//! If the service fails or hangs, it looks for an entry that may replace the error.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_cache::{
-    Audience, CacheStatus, Entry, Failure, Flight, Forwarded, Intent, Leading, Progress, RequestKind, Ticket,
-    Turn,
+    Audience, CacheStatus, Entry, Failure, Flight, Forwarded, Intent, Leading, PATIENCE, Progress,
+    RequestKind, Ticket, Turn,
 };
 use bellwether_core::{Moment, Phase, Reason};
 use bellwether_headers::Headers;
 use bellwether_message::deadline::{self, ClientDeadline};
-use bellwether_telemetry::{CacheResult, Label as _, WaitKind};
-use http::Method;
+use bellwether_telemetry::{CacheResult, Label as _, NotStored, WaitKind};
+use http::{HeaderValue, Method};
 
-use super::fetch::{Fetch, Fetched};
+use super::fetch::{Fetch, Fetched, Kept};
 use super::lookup::{Lookup, is_for, selecting};
-use super::report;
+use super::{bypass, report};
 use crate::forward::fallback;
 use crate::forward::request_head::RequestHead;
 use crate::forward::response_head::ClientResponse;
 use crate::leader::GroupRequest;
-use crate::request::cx::RequestCx;
+use crate::request::cx::{RequestCx, UpstreamState};
 
-/// The first response may turn out to be another variant, so a request may wait a second time, for its own variant.
+/// The first response may turn out to be another variant, or to lack a write that the request has to see. It then waits a second
+/// time, for a fetch that has begun later.
 const MAX_WAITS: u8 = 2;
 /// A request looks again after each wait, and if the entry changes under it. After this many looks it simply goes on.
-const MAX_LOOKS: usize = 8;
+const MAX_LOOKS: usize = 16;
+/// A request that has waited this long for another one's response is evidence of a hang.
+const TELLING_WAIT: Duration = Duration::from_secs(1);
 
 struct Miss<'a> {
     lookup: &'a Lookup<'a>,
@@ -40,6 +43,11 @@ struct Miss<'a> {
     /// The session and the level of the read in a cluster with a leader, once they are needed.
     read: Option<Box<GroupRequest>>,
     waits_left: u8,
+    /// The end of all its waits.
+    waits_until: Option<Moment>,
+    unsuitable: Option<Flight>,
+    /// True if it has given up a fetch of its own.
+    has_given_up: bool,
     why_forwarded: Forwarded,
 }
 
@@ -65,6 +73,9 @@ pub(super) async fn serve(
         audience: lookup.audience(cx, &visible),
         read: None,
         waits_left: if lookup.wishes.no_cache { 0 } else { MAX_WAITS },
+        waits_until: None,
+        unsuitable: None,
+        has_given_up: false,
         why_forwarded: Forwarded::Miss,
     };
     for _ in 0..MAX_LOOKS {
@@ -72,7 +83,7 @@ pub(super) async fn serve(
             return Ok(response);
         }
     }
-    miss.fetch(cx, None, None).await
+    miss.fetch(cx, None, None).await?.ok_or(Reason::Internal)
 }
 
 impl Miss<'_> {
@@ -86,27 +97,58 @@ impl Miss<'_> {
             None => Fitness::Unfit,
         };
         let usable = own.as_ref().filter(|_| fitness != Fitness::Unfit);
+        let is_whole_only = usable.is_some_and(|entry| lookup.wants_part_of_compressed(self.headers, entry));
+        if lookup.wishes.kind == RequestKind::Unchangeable && (fitness != Fitness::Fresh || is_whole_only) {
+            return bypass(lookup.request, cx, lookup.cluster_id, &mut self.headers.clone())
+                .await
+                .map(Some);
+        }
         if fitness != Fitness::Fresh && cx.shed_reason().is_none() {
+            let now = cx.worker.tools.wheel.now();
             let intent = Intent {
                 audience: self.audience,
                 found: found.as_ref(),
                 may_wait: self.waits_left > 0 || usable.is_some(),
+                unsuitable: self.unsuitable.as_ref(),
                 leading: self.leading(cx, own.is_some(), fitness),
+                // A refresh in the background holds nobody.
+                patience: usable.map_or(PATIENCE, |entry| entry.terms.patience()),
+                now,
             };
-            let request = selecting(cx, self.visible);
-            match lookup
-                .store
-                .begin(&lookup.key, &request, &intent, lookup.settings().max_size)
-            {
-                Turn::LookAgain => return Ok(None),
-                Turn::Wait(_) | Turn::NoRoom if usable.is_some() => {}
-                Turn::Fetch(ticket) if usable.is_some() && ticket.leads() => {
+            let turn = (lookup.store).begin(
+                &lookup.key,
+                &selecting(cx, self.visible),
+                &intent,
+                lookup.settings().max_size,
+            );
+            if matches!(turn, Turn::LookAgain) {
+                return Ok(None);
+            }
+            let hangs = self.has_given_up
+                || (own.as_ref().zip(turn.unanswered_since()))
+                    .is_some_and(|(entry, since)| now.since(since) >= entry.terms.patience());
+            let hang = self.hang();
+            let replacement = match hangs && usable.is_none() {
+                true => self.replacement(cx, hang).await,
+                false => None,
+            };
+            let can_do_without = usable.is_some() || replacement.is_some();
+            match turn {
+                Turn::Fetch(ticket) if can_do_without && ticket.leads() => {
                     let fetch = self.plan(Some(ticket), own.clone(), &Method::GET);
                     fetch.run_in_background(lookup.request, cx);
                 }
-                Turn::Wait(flight) => return self.wait(cx, flight).await,
-                Turn::Fetch(ticket) => return self.fetch(cx, Some(ticket), own).await.map(Some),
-                Turn::NoRoom => return self.fetch(cx, None, own).await.map(Some),
+                Turn::Fetch(ticket) if replacement.is_none() => {
+                    return self.fetch(cx, Some(ticket), own).await;
+                }
+                Turn::Wait(flight) if !can_do_without => return self.wait(cx, flight).await,
+                Turn::NoRoom if !can_do_without => return self.fetch(cx, None, own).await,
+                _ => {}
+            }
+            if let Some(replacement) = replacement {
+                return self.replace_with(cx, hang, replacement).await.map(Some);
+            } else if hangs {
+                report::stale(&cx.worker, lookup.request.route, hang);
             }
         }
         let Some(entry) = usable else {
@@ -121,6 +163,15 @@ impl Miss<'_> {
         self.respond(cx, entry, result, CacheStatus::default())
             .await
             .map(Some)
+    }
+
+    /// What a hang amounts to. Panic mode tries endpoints that are out of service, which must not cost the client the stored
+    /// response that it would have got without that attempt.
+    fn hang(&self) -> Failure {
+        Failure::Proxy(match self.lookup.cluster.asks_all() {
+            true => Reason::NoEndpoint,
+            false => Reason::UpstreamTimeout,
+        })
     }
 
     async fn fitness(&mut self, cx: &mut RequestCx, entry: &Entry) -> Result<Fitness, Reason> {
@@ -149,7 +200,7 @@ impl Miss<'_> {
             _ if fitness == Fitness::WhileRefreshed => Leading::Always,
             _ if cx.method == Method::HEAD => Leading::Never,
             RequestKind::Conditional if !has_entry => Leading::IfKnownCacheable,
-            RequestKind::Conditional | RequestKind::Whole => Leading::Always,
+            _ => Leading::Always,
         }
     }
 
@@ -179,29 +230,38 @@ impl Miss<'_> {
 
     /// Waits for the response to another request. Returns none if the request has to look again.
     async fn wait(&mut self, cx: &mut RequestCx, flight: Flight) -> Result<Option<ClientResponse>, Reason> {
-        self.waits_left -= 1;
         let may_share = self.read(cx).await?.is_none_or(|read| read.may_share());
         let wheel = cx.worker.tools.wheel.clone();
-        let (began, until) = (wheel.now(), self.deadline(cx));
+        let (began, until) = (wheel.now(), self.waits_until.unwrap_or_else(|| self.deadline(cx)));
+        self.waits_until = Some(until);
         if !may_share || until <= began {
             self.waits_left = 0;
             return Ok(None);
         }
         cx.phase.set(Phase::Queue);
         cx.timeline.begin_wait(&cx.worker, WaitKind::Cache);
+        let counted = async {
+            wheel.sleep_until(began.plus(TELLING_WAIT)).await;
+            let _counted = self.lookup.cluster.state.await_fetch();
+            std::future::pending().await
+        };
         let outcome = tokio::select! {
             biased;
             outcome = flight.outcome() => Some(outcome),
-            () = wheel.sleep_until(until) => None,
+            () = wheel.sleep_until(until.min(flight.began.plus(PATIENCE))) => None,
+            never = counted => never,
         };
         cx.timeline.end_wait(&cx.worker);
         let now = wheel.now();
+        self.waits_left -= u8::from(outcome.is_some());
         match outcome {
-            None => return self.fail(cx, Reason::UpstreamTimeout).await.map(Some),
+            None if now >= until => return self.fail(cx, Reason::UpstreamTimeout).await.map(Some),
+            None if flight.is_trial => self.waits_left = 0,
             Some(Progress::Shared(entry)) => {
                 if let Some(response) = self.take_shared(cx, &entry).await? {
                     return Ok(Some(response));
                 }
+                self.unsuitable = Some(flight);
             }
             Some(Progress::Failed(failure)) => {
                 if let Some(response) = self.replace_error(cx, failure).await {
@@ -217,7 +277,7 @@ impl Miss<'_> {
                 return Ok(None);
             }
             Some(Progress::Unshared) => self.waits_left = 0,
-            Some(Progress::Running | Progress::Abandoned) => {}
+            None | Some(Progress::Running | Progress::Abandoned) => {}
         }
         // The wait was the proxy's idea, so it must not use up the service's time.
         cx.upstream.began = now;
@@ -244,12 +304,8 @@ impl Miss<'_> {
         let (freshness, now) = (&entry.terms.freshness, cx.worker.tools.wheel.recent());
         let is_recent = freshness.is_newer_than(cx.started)
             || freshness.is_fresh(self.lookup.settings(), &self.lookup.wishes, now);
-        if !is_recent || !is_for(entry, self.audience) || !entry.suits(&selecting(cx, self.visible)) {
-            return Ok(None);
-        }
-        if !self.is_consistent(cx, entry).await? {
-            // Where writes are frequent, the next fetch would probably not do either.
-            self.waits_left = 0;
+        let suits = is_recent && is_for(entry, self.audience) && entry.suits(&selecting(cx, self.visible));
+        if !suits || !self.is_consistent(cx, entry).await? {
             return Ok(None);
         }
         let status = CacheStatus {
@@ -273,31 +329,54 @@ impl Miss<'_> {
         )
     }
 
-    /// Sends the request to the service.
+    /// Sends the request to the service. Returns none if the request has to look again.
     async fn fetch(
         &mut self,
         cx: &mut RequestCx,
         ticket: Option<Ticket>,
         stored: Option<Arc<Entry>>,
-    ) -> Result<ClientResponse, Reason> {
-        let lookup = self.lookup;
-        let fetch = self.plan(ticket, stored, &cx.method);
+    ) -> Result<Option<ClientResponse>, Reason> {
+        let (lookup, now) = (self.lookup, cx.worker.tools.wheel.recent());
+        let patience = stored.as_ref().filter(|_| !self.has_given_up).and_then(|entry| {
+            let (freshness, patience) = (&entry.terms.freshness, entry.terms.patience());
+            freshness
+                .covers(self.hang(), lookup.settings(), &lookup.wishes, now.plus(patience))
+                .then_some(patience)
+        });
+        let fetch = self.plan(ticket, stored, &cx.method).with_patience(patience);
         let mut status = CacheStatus {
             forwarded: Some(self.why_forwarded),
             ..CacheStatus::default()
         };
-        match fetch.run_for_client(lookup.request, cx).await {
-            Fetched::Failed(reason) => self.fail(cx, reason).await,
+        let fetched = fetch.run_for_client(lookup.request, cx).await;
+        if let Fetched::Passed(_, Some(NotStored::Credentials))
+        | Fetched::Kept(Kept {
+            not_stored: Some(NotStored::Credentials),
+            ..
+        }) = fetched
+        {
+            report::excluded(lookup, cx, self.visible);
+        }
+        Ok(Some(match fetched {
+            Fetched::Failed(reason) => self.fail(cx, reason).await?,
+            Fetched::Overdue => {
+                // The entry may have gone meanwhile, and the request then starts over.
+                fallback::leave_cluster(cx, None);
+                cx.upstream = UpstreamState::new(cx.upstream.began, false);
+                cx.upstream.cluster = Some(lookup.cluster_id);
+                self.has_given_up = true;
+                return Ok(None);
+            }
             Fetched::Passed(mut forwarded, not_stored) => {
                 if let Some(failure) = Failure::of_status(forwarded.head.status.as_u16())
                     && let Some(response) = self.replace_error(cx, failure).await
                 {
                     forwarded.discard();
-                    return Ok(response);
+                    return Ok(Some(response));
                 }
                 status.detail = not_stored.map(|reason| reason.word());
                 lookup.finish_head(cx, self.headers, &mut forwarded.head.headers, &status);
-                Ok(ClientResponse::Forwarded(forwarded))
+                ClientResponse::Forwarded(forwarded)
             }
             Fetched::Kept(kept) => {
                 if kept.is_revalidated {
@@ -306,14 +385,9 @@ impl Miss<'_> {
                 }
                 status.is_stored = kept.not_stored.is_none();
                 status.detail = kept.not_stored.map(|reason| reason.word());
-                Ok(ClientResponse::Cached(lookup.respond_with_fetched(
-                    cx,
-                    self.headers,
-                    kept,
-                    &status,
-                )))
+                ClientResponse::Cached(lookup.respond_with_fetched(cx, self.headers, kept, &status))
             }
-        }
+        }))
     }
 
     /// Ends the request for this reason, unless the cache has something better.
@@ -323,6 +397,16 @@ impl Miss<'_> {
     }
 
     async fn replace_error(&mut self, cx: &mut RequestCx, failure: Failure) -> Option<ClientResponse> {
+        let replacement = self.replacement(cx, failure).await?;
+        self.replace_with(cx, failure, replacement).await.ok()
+    }
+
+    /// The entry that may be served in place of this failure, and its label if it does not keep the consistency level.
+    async fn replacement(
+        &mut self,
+        cx: &mut RequestCx,
+        failure: Failure,
+    ) -> Option<(Arc<Entry>, Option<HeaderValue>)> {
         let lookup = self.lookup;
         // The entry is looked up again, because it may have been purged while the request was failing.
         let entry = lookup.store.find(&lookup.key, &selecting(cx, self.visible))?;
@@ -339,6 +423,16 @@ impl Miss<'_> {
         if !self.is_consistent(cx, &entry).await.ok()? {
             label = Some(self.read.as_ref()?.label_as_degraded(&entry, now)?);
         }
+        Some((entry, label))
+    }
+
+    async fn replace_with(
+        &mut self,
+        cx: &mut RequestCx,
+        failure: Failure,
+        (entry, label): (Arc<Entry>, Option<HeaderValue>),
+    ) -> Result<ClientResponse, Reason> {
+        let lookup = self.lookup;
         let mut status = CacheStatus {
             forwarded: Some(self.why_forwarded),
             ..CacheStatus::default()
@@ -354,17 +448,17 @@ impl Miss<'_> {
         fallback::leave_cluster(cx, reason);
         // A sticky cookie must not name the endpoint that has failed.
         cx.upstream.endpoint = None;
-        report::stale(&cx.worker, lookup.request.route, failure);
+        // Another request may have got this response while ours was slow.
+        if !entry.terms.freshness.is_newer_than(cx.started) {
+            report::stale(&cx.worker, lookup.request.route, failure);
+        }
         let Some(label) = label else {
-            return self
-                .respond(cx, &entry, CacheResult::StaleIfError, status)
-                .await
-                .ok();
+            return self.respond(cx, &entry, CacheResult::StaleIfError, status).await;
         };
         cx.set_cache_result(CacheResult::StaleIfError);
         let mut response = lookup.respond_with_entry(cx, self.headers, &entry, status);
         response.head.headers.insert(crate::leader::CONSISTENCY, label);
-        Some(ClientResponse::Cached(response))
+        Ok(ClientResponse::Cached(response))
     }
 
     /// Responds with an entry that keeps the consistency level.

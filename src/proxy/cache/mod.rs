@@ -7,6 +7,7 @@
 //! fill        read a body into the cache, at the speed of the service
 //! respond     make the client's response
 //! invalidate  remove what a write has changed
+//! report      tell `status` what the cache could not do; `obstacles` finds the headers that are in its way
 //! ```
 //!
 //! The rules and the store are in `bellwether-cache`, and the consistency levels in [`crate::leader::cached`].
@@ -20,10 +21,11 @@ mod fill;
 pub(crate) mod invalidate;
 mod lookup;
 mod miss;
+mod obstacles;
 mod report;
 pub(crate) mod respond;
 
-use bellwether_cache::{CacheStatus, Forwarded};
+use bellwether_cache::{CacheStatus, Forwarded, Tried};
 use bellwether_core::Reason;
 use bellwether_headers::Headers;
 use bellwether_snapshot::cache::CacheRules;
@@ -47,6 +49,8 @@ pub(crate) struct CacheRequest {
     pub(crate) shed: Option<Reason>,
     /// Set while the retry loop is fetching a response that may be stored.
     pub(crate) notes: Option<Box<std::cell::RefCell<ReadNotes>>>,
+    /// Set at the same time. The fetch avoids the endpoints of the overdue ones before it, and adds its own.
+    tried: Option<Tried>,
 }
 
 impl RequestCx {
@@ -54,6 +58,12 @@ impl RequestCx {
     #[inline]
     pub(crate) fn is_cache_fetch(&self) -> bool {
         self.edge.as_ref().is_some_and(|edge| edge.cache.notes.is_some())
+    }
+
+    /// The endpoints that this fetch and the overdue ones before it have gone to.
+    #[inline]
+    pub(crate) fn tried_by_cache(&self) -> Option<&Tried> {
+        self.edge.as_ref()?.cache.tried.as_ref()
     }
 
     fn set_cache_result(&mut self, result: CacheResult) {
@@ -79,9 +89,6 @@ pub(crate) async fn forward(
     let Some(lookup) = Lookup::new(request, cx, rules, cluster, headers) else {
         return Box::pin(bypass(request, cx, cluster, headers)).await;
     };
-    if lookup.wants_part_of_compressed(cx, headers) {
-        return Box::pin(bypass(request, cx, cluster, headers)).await;
-    }
     cx.upstream.cluster = Some(cluster);
     match lookup.plain_hit(cx, headers) {
         Some(response) => Ok(ClientResponse::Cached(response)),

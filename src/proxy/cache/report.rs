@@ -2,9 +2,13 @@
 
 use bellwether_cache::Failure;
 use bellwether_core::status::Harm;
+use bellwether_headers::Headers;
 use bellwether_snapshot::Route;
 use bellwether_telemetry::NotStored;
 
+use super::lookup::Lookup;
+use super::obstacles;
+use crate::request::cx::RequestCx;
 use crate::worker::Worker;
 
 /// Notes that users get an old response because of this failure.
@@ -26,19 +30,38 @@ pub(super) fn stored(route: &Route) {
 }
 
 pub(super) fn not_stored(worker: &Worker, route: &Route, reason: NotStored) {
+    refused(worker, route, reason, || None);
+}
+
+/// Notes a response that would have been stored if its request had had no credentials.
+pub(super) fn excluded(lookup: &Lookup<'_>, cx: &RequestCx, headers: &Headers) {
+    let explain = || obstacles::explain(lookup, cx, headers);
+    refused(&cx.worker, lookup.request.route, NotStored::Credentials, explain);
+}
+
+fn refused(
+    worker: &Worker,
+    route: &Route,
+    reason: NotStored,
+    explained: impl FnOnce() -> Option<(String, String)>,
+) {
     route.metrics.not_stored(worker.id, reason);
-    if route.state.cache().is_some_and(|cache| cache.note_refusal()) {
-        let (why, remedy) = explain(reason);
-        let detail = || format!("The latest response was not stored because {why}.\n{remedy}");
-        route
-            .state
-            .harm()
-            .note(Harm::NothingCached, worker.tools.wheel.recent(), detail);
+    if route
+        .state
+        .cache()
+        .is_some_and(|cache| cache.note_refusal(reason))
+    {
+        let detail = || {
+            let (why, remedy) =
+                explained().unwrap_or_else(|| <[_; 2]>::from(explain(reason)).map(str::to_owned).into());
+            format!("The latest response was not stored because {why}.\n{remedy}")
+        };
+        (route.state.harm()).note(Harm::NothingCached, worker.tools.wheel.recent(), detail);
     }
 }
 
 const fn explain(reason: NotStored) -> (&'static str, &'static str) {
-    const IF_PUBLIC: &str = "If the page is the same for everybody, have the service send `Cache-Control: public, max-age=60` \
+    const IF_PUBLIC: &str = "If the page is the same for everybody, have the service send `Cache-Control: s-maxage=60` \
         or similar. Otherwise remove `cache` from the route.";
     const REMOVE: &str = "Remove `cache` from the route, unless it also has other responses.";
     match reason {
@@ -57,7 +80,7 @@ const fn explain(reason: NotStored) -> (&'static str, &'static str) {
             "Have the service set cookies only where it needs them, for example on its login page.",
         ),
         NotStored::Credentials => (
-            "its request had a cookie or other credentials, and the response says neither `public` nor `s-maxage`",
+            "its request had credentials, and the response has no `s-maxage`",
             IF_PUBLIC,
         ),
         NotStored::Vary => (
@@ -78,8 +101,8 @@ const fn explain(reason: NotStored) -> (&'static str, &'static str) {
             "Raise `cache.max_response_size`, and `runtime.cache.max_size` if necessary.",
         ),
         NotStored::NoRoom => (
-            "responses that are being transferred occupy the whole cache",
-            "Raise `runtime.cache.max_size`.",
+            "responses that are being transferred occupy the whole cache, or the proxy is short of memory",
+            "Raise `runtime.cache.max_size`, or give the proxy more memory.",
         ),
         NotStored::Incomplete => ("it broke off", "Look at the log of the service."),
         NotStored::Consistency => (

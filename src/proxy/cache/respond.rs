@@ -58,6 +58,9 @@ impl Lookup<'_> {
         mut status: CacheStatus,
     ) -> CachedResponse {
         let (freshness, now) = (&entry.terms.freshness, cx.worker.tools.wheel.recent());
+        if let Some(cache) = self.request.route.state.cache() {
+            cache.note_used();
+        }
         status.age = Some(freshness.age(now));
         status.ttl = Some(freshness.seconds_left(self.settings(), now));
         let mut headers = entry.headers.clone_with_room(2, CacheStatus::BYTES);
@@ -96,7 +99,7 @@ impl Lookup<'_> {
     ) -> CachedResponse {
         let is_head = cx.method == Method::HEAD;
         let selection = match (self.wishes.kind, head.status) {
-            (RequestKind::Conditional, StatusCode::OK) => {
+            (RequestKind::Conditional | RequestKind::Unchangeable, StatusCode::OK) => {
                 let length = content.length().filter(|_| !is_head);
                 select(request, &head.headers, length, NewerCopy::IsCurrent)
             }

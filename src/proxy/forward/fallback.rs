@@ -73,6 +73,16 @@ pub(crate) async fn fall_back(
     }
 }
 
+/// True if another cluster would get the request after it has waited too long in the queue of its own.
+pub(crate) fn takes_overflow(request: &Request<'_>, cx: &RequestCx, headers: &Headers) -> bool {
+    let (route, reason) = (request.route, Reason::QueueTimeout);
+    route.fallback.as_ref().is_some_and(|fallback| {
+        let applies = route.falls_back_to_cluster() && route.fallback_cause(reason).is_some();
+        let may_leave = may_follow(request, cx, headers) && !stays_with_its_cluster(fallback, cx, reason);
+        applies && may_leave && !cx.upstream.is_fallback
+    })
+}
+
 /// Resets the context for the fallback, after reporting the result of the first cluster.
 fn start_over(cx: &mut RequestCx, reason: Reason, began: Moment) {
     leave_cluster(cx, Some(reason));

@@ -23,6 +23,7 @@ use crate::timeline::PickFacts;
 use bellwether_cluster::pool::Freshness;
 use bellwether_cluster::{Ask, Cluster};
 use bellwether_core::outlier::Choice;
+use bellwether_message::operation::Operation;
 use bellwether_snapshot::{HedgePlan, RetryMethods, Route};
 use bellwether_telemetry::{AttemptKind, HedgeResult};
 use bellwether_wire::Early;
@@ -231,5 +232,6 @@ fn another(
         has_failed_before: false,
         choice,
         may_move: false,
+        is_write: cx.operation() == Operation::Write,
     })
 }

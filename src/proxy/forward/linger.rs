@@ -53,13 +53,9 @@ fn give_up(cx: &RequestCx, rest: &mut Streaming) {
     if holds.is_empty() {
         return;
     }
-    // A write may do its job although its client leaves, as a webhook does, so a guess must not refuse the next ones.
-    let may_doubt = cx.method.is_safe();
     if !rest.exchange.is_http1() {
-        if may_doubt {
-            for hold in &holds {
-                hold.doubt();
-            }
+        for hold in &holds {
+            hold.doubt();
         }
         return;
     }
@@ -67,7 +63,6 @@ fn give_up(cx: &RequestCx, rest: &mut Streaming) {
     let lingering = Lingering {
         exchange: std::mem::take(&mut rest.exchange),
         holds,
-        may_doubt,
         _seat: rest.attempt.hand_over_seat(index),
         cluster,
         index,
@@ -79,7 +74,6 @@ fn give_up(cx: &RequestCx, rest: &mut Streaming) {
 struct Lingering {
     exchange: Exchange,
     holds: Vec<Rc<Hold>>,
-    may_doubt: bool,
     _seat: Option<ClusterSeat>,
     cluster: Arc<Cluster>,
     index: usize,
@@ -113,7 +107,7 @@ impl Lingering {
             }
         })
         .await;
-        if is_doubtful && self.may_doubt {
+        if is_doubtful {
             for hold in &self.holds {
                 hold.doubt();
             }

@@ -75,7 +75,7 @@ pub(crate) fn stays_with_its_cluster(fallback: &Fallback, cx: &RequestCx, reason
         return false;
     }
     match FallbackCause::of(reason) {
-        Some(FallbackCause::BreakerOpen | FallbackCause::NoEndpoint | FallbackCause::NoLeader) => false,
+        Some(FallbackCause::BreakerOpen | FallbackCause::NoLeader) => false,
         // A limit of the route refuses a request before it has a cluster.
         _ => cx.cluster_in_use().is_none_or(|cluster| cluster.is_serving()),
     }

@@ -177,7 +177,7 @@ fn record_error(cx: &mut RequestCx, head: &ResponseParts) {
     ) {
         let since_epoch = cx.worker.since_epoch(cx.worker.tools.wheel.recent());
         if let Some(Pushback::After(wait)) = pushback(&head.headers, since_epoch) {
-            cx.upstream.breaker.asked_to_wait = Some(wait);
+            cx.upstream.breaker.asked_to_wait = Some(wait.as_millis().try_into().unwrap_or(u32::MAX));
         }
     }
     let rules = cx.route().and_then(|route| route.edge.as_deref());

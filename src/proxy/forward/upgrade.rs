@@ -261,6 +261,11 @@ pub(crate) fn reply(
 ) -> Reply<Body> {
     cx.phase.set(Phase::Upgrade);
     guard.switched();
+    // Servers with a fixed number of workers hand an upgraded connection to an event loop, so it must not keep their requests out.
+    let (cluster, index) = guard.endpoint();
+    let open = cluster.open_tunnel(index);
+    cx.upstream.seat = None;
+    drop(guard.hand_over_seat(index));
     cx.time.timer.clear();
     let is_websocket = protocol.as_bytes().eq_ignore_ascii_case(b"websocket");
     let start = Box::new(move |mut client: Tunnel| -> bellwether_wire::LocalFuture<()> {
@@ -293,6 +298,7 @@ pub(crate) fn reply(
                 (None, _) => cx.complete(),
             }
             guard.succeed();
+            drop(open);
             let [a, b, c, d, ..] = cx.worker.rng.borrow_mut().next_u64().to_be_bytes();
             // Logged now, because the worker may not wait until the peers have closed.
             drop(cx);

@@ -17,7 +17,6 @@ use bellwether_consistency::group::token::Past;
 use bellwether_consistency::group::{CapPreference, ConsistencyLevel, Lineage, Operation, Position};
 use bellwether_core::{Moment, Reason};
 use bellwether_headers::Headers;
-use bellwether_message::session::may_be_shared;
 use bellwether_snapshot::Route;
 use http::HeaderValue;
 
@@ -152,17 +151,9 @@ impl GroupRequest {
     /// The label for an entry that does not keep the level, if the route prefers that to an error.
     pub(crate) fn label_as_degraded(&self, entry: &Entry, now: Moment) -> Option<HeaderValue> {
         let policy = &self.placement.routing().policy;
-        let is_leaderless = self
-            .placement
-            .leadership()
-            .group
-            .snapshot()
-            .view
-            .leader_at(now)
-            .is_none();
         let is_allowed = policy.choice == CapPreference::Ap
             || (policy.on_stale == OnStale::Serve && policy.level < ConsistencyLevel::Leader)
-            || (is_leaderless && self.may_do_without_leader());
+            || self.may_lower_level();
         if !is_allowed || self.is_write() {
             return None;
         }
@@ -198,9 +189,8 @@ impl GroupRequest {
                 return Err(Reason::PositionLost);
             }
         }
-        // As for a replica's response, a cookie must not keep other caches from storing it.
         if let Some(session) = &mut self.session
-            && !(session.is_cookie() && may_be_shared(&entry.headers))
+            && !session.spares_cookie(&entry.headers)
         {
             session.give(cx, cluster, given).await;
         }
@@ -231,8 +221,9 @@ pub(crate) async fn find_upper_bound(cx: &RequestCx, route: &Route, provenance: 
     if let (Some(member), None) = (member, &provenance.at_most) {
         let (wheel, group) = (&cx.worker.tools.wheel, &leadership.group);
         let now = wheel.now();
-        provenance.at_most = group
+        let at = group
             .position_after(member, now, now.plus(ASK_WITHIN), wheel)
             .await;
+        provenance.at_most = at.map(|at| group.with_commits(member, at));
     }
 }

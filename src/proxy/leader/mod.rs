@@ -143,7 +143,12 @@ impl GroupRequest {
         let now = cx.worker.tools.wheel.now();
         let session = route.session.as_ref().map(|terms| {
             let client = client_hash(request, cx, terms, headers);
-            boxed(|| RequestSession::open(cx, terms, leadership, cluster, &tokens, client, stored))
+            let mut session =
+                boxed(|| RequestSession::open(cx, terms, leadership, cluster, &tokens, client, stored));
+            if route.action.clusters().len() > 1 {
+                session.seen.doubt_token(leadership);
+            }
+            session
         });
         let wanted = policy.level;
         cx.timeline.promised(operation, wanted);
@@ -216,8 +221,12 @@ impl GroupRequest {
     /// True for a read of an unknown session that lacks its barrier. Most such clients have written nothing, and an outage of
     /// the leader must not take the replicas from them.
     fn may_do_without_leader(&self) -> bool {
-        let seen = self.session.as_ref().map(|session| &session.seen);
-        seen.is_some_and(|seen| seen.is_unknown() && seen.needs_barrier())
+        (self.session.as_ref()).is_some_and(|session| session.seen.needs_barrier()) && self.may_lower_level()
+    }
+
+    /// True for a read that needs a barrier only because nothing is known of its client, which prefers old data to an error.
+    fn may_lower_level(&self) -> bool {
+        (self.session.as_ref()).is_some_and(|session| session.seen.is_stranger())
             && self.wanted.is_session()
             && !self.is_write()
             && !self.was_refused

@@ -20,7 +20,6 @@ use bellwether_cluster::group::question;
 use bellwether_headers::Headers;
 use bellwether_message::operation::PEEK;
 use bellwether_message::reply::OUTCOME;
-use bellwether_message::session::may_be_shared;
 
 /// The result of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -72,9 +71,8 @@ impl GroupRequest {
         match (checked, &mut self.session) {
             (ResponseCheck::Pass, Some(session))
                 if leader.is_none()
-                    && session.is_cookie()
                     && session.seen.has_news()
-                    && may_be_shared(&response.head.headers) => {}
+                    && session.spares_cookie(&response.head.headers) => {}
             (ResponseCheck::Pass, Some(session)) if cx.is_cache_fetch() => {
                 let mut given = Headers::new();
                 session.give(cx, cluster, &mut given).await;
@@ -106,10 +104,14 @@ impl GroupRequest {
         };
         if kept.is_ok() && (self.session.is_some() || self.ack.is_some()) {
             let named = self.named_position(cx, response).await;
-            let is_over = named.is_some() || has_ended(cx, response).await;
+            let is_named = named.is_some();
+            let is_over = is_named || has_ended(cx, response).await;
             let at = self.placement.position(leader.member, named).await;
             if let (Some(session), Some(at)) = (&mut self.session, at.clone()) {
-                let leadership = self.placement.leadership();
+                let (leadership, at) = (
+                    self.placement.leadership(),
+                    self.placement.seen(leader.member, at, is_named),
+                );
                 if session.seen.see(leadership, Operation::Write, Some(leader), at) == Past::Lost {
                     self.mark_reset(cx, cluster);
                 }
@@ -188,7 +190,7 @@ impl GroupRequest {
         let Some(session) = self.session.as_mut().filter(|_| counts) else {
             return ResponseCheck::Pass;
         };
-        let leadership = self.placement.leadership();
+        let (leadership, is_named) = (self.placement.leadership(), named.is_some());
         let Some(at) = self.placement.position(member, named).await else {
             // Only the leader is certain not to be behind what has just been shown. A pin must not renew itself.
             let is_due_to_pin = level < ConsistencyLevel::Leader && session.seen.is_pinned_for_now();
@@ -200,6 +202,7 @@ impl GroupRequest {
             }
             return ResponseCheck::Pass;
         };
+        let at = self.placement.seen(member, at, is_named);
         if let Some(mut notes) = cx.read_notes() {
             notes.after = Some(at.clone());
         }

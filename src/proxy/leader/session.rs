@@ -30,6 +30,8 @@ pub(crate) struct RequestSession {
     group: GroupId,
     /// Token as it came, with the entries of other groups.
     token: Token,
+    /// The client has brought no token.
+    is_new: bool,
     pub(crate) seen: Seen,
     /// The client keeps no token, and the store of the fleet does.
     stored: Option<StoredSession>,
@@ -87,6 +89,7 @@ impl RequestSession {
             terms: Arc::clone(terms),
             group,
             token,
+            is_new,
             seen,
             stored,
             is_unstored: false,
@@ -103,6 +106,12 @@ impl RequestSession {
     ) -> bool {
         let has_barrier = level != ConsistencyLevel::Monotonic && leadership.reports_positions();
         !(self.is_cookie() && self.seen.is_unknown() && (has_barrier || session::may_be_shared(response)))
+    }
+
+    /// True if the client gets no token with this response to a read, because a cookie would keep shared caches from storing it. A
+    /// client that has a session always gets one, or the next proxy would not know what it has seen.
+    pub(crate) fn spares_cookie(&self, response: &Headers) -> bool {
+        self.is_new && self.is_cookie() && session::may_be_shared(response)
     }
 
     /// True if the client keeps the token in a cookie.
@@ -142,10 +151,14 @@ impl RequestSession {
 
     /// Gives the client what it has seen, if that is more than it had; for a client that keeps nothing, the store gets it.
     pub(crate) async fn give(&mut self, cx: &RequestCx, cluster: &Cluster, headers: &mut Headers) {
-        let is_needed = match self.stored {
-            // The store may have missed an earlier token, or have been emptied.
-            Some(_) => self.seen.has_news() || self.seen.entry() != self.token.of(self.group),
-            None => self.seen.has_news() && matches!(self.terms.store, Store::Client(_)),
+        // The store or the client may have missed an earlier token, such as that of a refresh in the background.
+        let is_behind = || self.seen.entry() != self.token.of(self.group);
+        let is_needed = match (&self.stored, &self.terms.store) {
+            (Some(_), _) => self.seen.has_news() || is_behind(),
+            (None, Store::Client(_)) => {
+                self.seen.has_news() || (!self.is_new && self.seen.entry().is_some() && is_behind())
+            }
+            (None, Store::Memory(_)) => false,
         };
         if !is_needed {
             return;

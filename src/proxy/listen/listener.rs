@@ -143,6 +143,7 @@ impl Accepting {
                 Some(Err(error)) => {
                     // Usually the process is out of file descriptors: open connections go on, new ones wait in the queue.
                     tracing::error!(%error, listener = %self.listener.borrow().1.name, "cannot accept connections");
+                    self.worker.tools.overload.record_accept_failure();
                     let wheel = &self.worker.tools.wheel;
                     wheel
                         .sleep_until(wheel.now().plus(Duration::from_millis(100)))

@@ -8,8 +8,8 @@
 //! cluster limit   requests in flight there, with a queue     (enter)
 //! ```
 //!
-//! These limits count streams like other requests. Only the adaptive limit leaves them out: upgrades and tunnels from the start,
-//! event streams from their response head, gRPC calls after ten seconds.
+//! These limits count streams like other requests, but an open tunnel keeps only its place on the route. The adaptive limit leaves
+//! out upgrades and tunnels from the start, event streams from their response head, and gRPC calls after ten seconds.
 //!
 //! Requests that are refused here have reached no endpoint, so they never count against one. The response is marked
 //! (`x-bellwether-rejected`), so that a Bellwether in front of this one knows that they were not executed.
@@ -17,6 +17,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_core::bulkhead::Target;
 use bellwether_core::limit::RequestClass;
 use bellwether_core::overload::Source;
 use bellwether_core::shed::Priority;
@@ -25,6 +26,7 @@ use http::{HeaderName, header};
 
 use crate::admission::{Admission, Entry, check_overload, shed};
 use crate::edge::sticky;
+use crate::forward::fallback;
 use crate::request::Request;
 use crate::request::caller::Caller;
 use crate::request::cx::RequestCx;
@@ -217,16 +219,25 @@ const EVENTS: &[u8] = b"text/event-stream";
 pub(crate) fn enter(cx: &mut RequestCx, caller: Caller<'_>, ask: &Ask<'_>) -> Option<Result<Picked, Reason>> {
     let cluster = caller.cluster;
     let source = (cluster.is_limited() && cluster.is_contended()).then(|| caller.source(cx));
+    let named = named_endpoint(cx, cluster);
     let admission = Admission {
-        source,
+        source: source.map(|source| (source, target(cx, source))),
         operation: cx.operation(),
-        named: named_endpoint(cx, cluster),
+        named,
         worker: &cx.worker,
         cluster,
         ask,
     };
     let entry = admission.enter()?;
     Some(take_seat(cx, cluster, source, entry))
+}
+
+fn target(cx: &RequestCx, source: Source) -> Target<'_> {
+    Target {
+        id: source.page(),
+        method: cx.method.as_str(),
+        path: cx.uri.path(),
+    }
 }
 
 #[inline]
@@ -238,7 +249,9 @@ fn take_seat(
 ) -> Result<Picked, Reason> {
     let (seat, picked) = entry.map_err(|no_pick| refused(cx, no_pick))?;
     if seat.is_some() || picked.seat.is_some() {
-        cx.upstream.seat = Some(Held::of_cluster(&cx.worker, cluster, seat, source));
+        let source = source.map(|source| (source.flow(), target(cx, source)));
+        let endpoint = cluster.endpoints[picked.index].state.id;
+        cx.upstream.seat = Some(Held::of_cluster(&cx.worker, cluster, (seat, endpoint), source));
     }
     Ok(picked)
 }
@@ -270,11 +283,14 @@ pub(crate) async fn queue(
     });
     let (cluster, source) = (caller.cluster, caller.source(cx));
     caller.introduce(cx, source, cluster.state.gate());
+    // A retry does not go back to the endpoint that has failed.
+    let named = named_endpoint(cx, cluster).filter(|_| ask.tried.is_empty());
+    let has_fallback = fallback::takes_overflow(caller.request, cx, caller.headers);
+    let since = cx.worker.tools.wheel.now();
     let admission = Admission {
-        source: Some(source),
+        source: Some((source, target(cx, source))),
         operation: cx.operation(),
-        // A retry does not go back to the endpoint that has failed.
-        named: named_endpoint(cx, cluster).filter(|_| ask.tried.is_empty()),
+        named,
         worker: &cx.worker,
         cluster,
         ask: &ask,
@@ -283,8 +299,12 @@ pub(crate) async fn queue(
         cx.phase.set(Phase::Queue);
     }
     cx.timeline.begin_wait(&cx.worker, WaitKind::Queue);
-    let waited = admission.wait(deadline).await;
+    let waited = admission.wait(deadline, has_fallback).await;
     cx.timeline.end_wait(&cx.worker);
     let (entry, later) = waited?;
-    Ok((take_seat(cx, cluster, Some(source), entry)?, later))
+    let picked = take_seat(cx, later.as_deref().unwrap_or(cluster), Some(source), entry)?;
+    if let Some(held) = &cx.upstream.seat {
+        held.has_queued(ask.priority, since);
+    }
+    Ok((picked, later))
 }

@@ -8,10 +8,11 @@ use std::task::Context;
 use std::time::Duration;
 
 use bellwether_core::blame::{Ending, blame};
-use bellwether_core::breaker::{BreakerState, Permit, Traits, Transition};
+use bellwether_core::breaker::{BreakerState, Details, Permit, Traits, Transition};
 use bellwether_core::written::Key;
 use bellwether_core::{AttemptOutcome, Moment, Origin, Reason};
 use http::Method;
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::forward::attempt_guard::{AttemptGuard, GRPC_UNAVAILABLE};
 use crate::forward::body::Streaming;
@@ -47,7 +48,21 @@ impl RequestCx {
 
     /// Properties that it shares with other requests; needed only when some have failed.
     fn traits(&self) -> Traits {
+        let details = self.upstream.breaker.details.as_deref();
         Traits::of(self.method.as_str(), self.uri.path(), self.client_ip)
+            .with_details(details.copied().unwrap_or_default())
+    }
+
+    fn details(&self, headers: &Headers) -> Details {
+        let segments = (self.uri.path().split('/').zip(1..))
+            .map(|(segment, depth)| xxh3_64_with_seed(segment.as_bytes(), depth));
+        let parameters = self.uri.query().unwrap_or_default().split('&');
+        let others = parameters
+            .chain(self.uri.host())
+            .map(|text| xxh3_64(text.as_bytes()));
+        let lines =
+            (headers.lines()).map(|line| xxh3_64_with_seed(line.value.as_bytes(), xxh3_64(line.name)));
+        Details::of(segments.chain(others).chain(lines))
     }
 
     pub(super) fn has_written(&self, key: Key) -> bool {
@@ -66,14 +81,14 @@ impl RequestCx {
     }
 
     /// Asks the breaker for permission.
-    pub(crate) fn ask_breaker(&mut self, guards: &Guards) -> Result<(), Reason> {
+    pub(crate) fn ask_breaker(&mut self, guards: &Guards, headers: &Headers) -> Result<(), Reason> {
         let (active_breaker, worker) = (guards.of(self.operation()), &self.worker);
+        if active_breaker.settings.has_fallback {
+            self.upstream.breaker.details = Some(Box::new(self.details(headers)));
+        }
         let now = worker.tools.wheel.recent();
         if active_breaker.breaker.state() != BreakerState::Closed && !self.has_written(Key::OpenDuration) {
             self.pass_sign_of_life(active_breaker, now);
-            if let Some(change) = active_breaker.breaker.hasten(&active_breaker.settings, now) {
-                self.report_change(active_breaker, &change);
-            }
         }
         let changed = |change: &Transition| self.report_change(active_breaker, change);
         let rng = &mut worker.rng.borrow_mut();
@@ -109,6 +124,14 @@ impl RequestCx {
             .permit
             .as_ref()
             .is_some_and(Permit::is_probe)
+    }
+
+    /// True if the request is sent during an outage of its route.
+    pub(crate) fn is_sent_into_outage(&self) -> bool {
+        (self.upstream.breaker.permit.as_ref()).is_some_and(Permit::is_likely_to_fail)
+            && self
+                .active_breaker()
+                .is_some_and(|(_, active)| active.settings.is_for_outages())
     }
 
     /// Determines whether the response head is enough for the breakers.
@@ -237,7 +260,9 @@ impl RequestCx {
     /// Outcome of the request for its breaker.
     fn breaker_outcome(&self, when: &FailureWhen) -> AttemptOutcome {
         match self.upstream.breaker.ending {
-            Ending::AskedForLess => AttemptOutcome::Pushback(self.upstream.breaker.asked_to_wait),
+            Ending::AskedForLess => AttemptOutcome::Pushback(
+                (self.upstream.breaker.asked_to_wait).map(|wait| Duration::from_millis(wait.into())),
+            ),
             // The response had begun and broke off.
             Ending::Answered if BROKE_OFF.contains(&self.record.reason) => {
                 AttemptOutcome::Failure(Origin::Local)

@@ -129,6 +129,7 @@ impl UpstreamState {
             endpoint: None,
             routed_to: None,
             breaker: BreakerCall {
+                details: None,
                 permit: None,
                 verdict: VerdictAt::Head,
                 ending: Ending::NotAsked,
@@ -187,11 +188,13 @@ pub(crate) struct TimeLimits {
 pub(crate) struct BreakerCall {
     /// Permission that the breaker waits for a result on.
     pub(crate) permit: Option<Permit>,
+    /// Kept on a route with a fallback cluster, because the headers are gone when the result is known.
+    pub(crate) details: Option<Box<bellwether_core::breaker::Details>>,
     pub(crate) verdict: VerdictAt,
     /// End of the last attempt, from which the result is made.
     pub(crate) ending: Ending,
-    /// Wait that the response asks for.
-    pub(crate) asked_to_wait: Option<Duration>,
+    /// Wait that the response asks for, in milliseconds.
+    pub(crate) asked_to_wait: Option<u32>,
 }
 
 /// Point at which the breaker gets its result.

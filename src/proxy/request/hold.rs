@@ -8,11 +8,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bellwether_cluster::{Cluster, ClusterSeat, ClusterState};
-use bellwether_core::bulkhead::{Bulkhead, Ticket, WaitEnd, is_far_below};
+use bellwether_core::Moment;
+use bellwether_core::bulkhead::{Bulkhead, Target, Ticket, WaitEnd, is_far_below};
 use bellwether_core::limit::{PlaceOwner, RequestClass};
-use bellwether_core::operation::OperationId;
-use bellwether_core::overload::Source;
 use bellwether_core::queue::fair::Flow;
+use bellwether_core::queue::order::Fate;
 use bellwether_core::shed::Priority;
 use bellwether_snapshot::{Route, RouteSeat, RouteState};
 
@@ -29,6 +29,8 @@ pub(crate) struct Hold {
     /// True for a configured number of requests, which stands for the work at the server.
     is_bounded: bool,
     end: Cell<WaitEnd>,
+    /// The priority with which the request joined the queue and the time, until the queue has been told its fate.
+    queued: Cell<Option<(Priority, Moment)>>,
     worker: Rc<Worker>,
 }
 
@@ -67,12 +69,12 @@ impl Held {
         let mut ticket = None;
         if !is_far_below(others, limit) {
             // The operator has declared these requests to be of one kind.
-            let (page, now) = (OperationId::default(), worker.tools.wheel.recent());
+            let (target, now) = (Target::default(), worker.tools.wheel.recent());
             let free = priority.share(limit).saturating_sub(others);
-            if route.state.bulkhead().is_filled_by_doubtful(page, free, now) {
+            if route.state.bulkhead().is_filled_by_doubtful(target.id, free, now) {
                 return Err(RouteIsFull);
             }
-            ticket = Some(route.state.bulkhead().begin(page, now));
+            ticket = Some(route.state.bulkhead().begin(target, 0, now));
         }
         let place = Place::Route(seat, Arc::clone(&route.state));
         Ok(Some(Self::new(worker, Slot { place, ticket }, true)))
@@ -82,16 +84,17 @@ impl Held {
     pub(crate) fn of_cluster(
         worker: &Rc<Worker>,
         cluster: &Cluster,
-        seat: Option<ClusterSeat>,
-        source: Option<Source>,
+        (seat, endpoint): (Option<ClusterSeat>, u64),
+        source: Option<(Flow, Target<'_>)>,
     ) -> Self {
         let (state, is_bounded) = (&cluster.state, cluster.is_bounded());
-        let flow = source.map(Source::flow);
+        let flow = source.map(|(flow, _)| flow);
         if let Some(flow) = flow {
             state.gate().shares().take(flow);
         }
         let now = worker.tools.wheel.recent();
-        let ticket = (source.filter(|_| is_bounded)).map(|source| state.bulkhead().begin(source.page(), now));
+        let ticket =
+            (source.filter(|_| is_bounded)).map(|(_, target)| state.bulkhead().begin(target, endpoint, now));
         let place = Place::Cluster(seat, Arc::clone(state), flow);
         Self::new(worker, Slot { place, ticket }, is_bounded)
     }
@@ -101,12 +104,19 @@ impl Held {
             slot: RefCell::new(Some(slot)),
             is_bounded,
             end: Cell::new(WaitEnd::Finished),
+            queued: Cell::new(None),
             worker: Rc::clone(worker),
         }))
     }
 
+    /// Notes that the request has waited in the queue of the cluster for this slot.
+    pub(crate) fn has_queued(&self, priority: Priority, since: Moment) {
+        self.0.queued.set(Some((priority, since)));
+    }
+
     /// Notes that the client gets a response.
     pub(crate) fn answered(&self) {
+        self.0.tell_queue(Fate::Answered);
         self.0.end.set(WaitEnd::Answered);
         if let Some(slot) = &mut *self.0.slot.borrow_mut() {
             self.0.end_wait(slot);
@@ -115,15 +125,8 @@ impl Held {
 
     /// A share for an attempt that is given up, if its slot stands for the work at the server.
     pub(crate) fn share(&self) -> Option<Rc<Hold>> {
-        let hold = Some(&self.0).filter(|hold| hold.is_bounded)?;
-        if let Some(Slot {
-            place,
-            ticket: Some(ticket),
-        }) = &*hold.slot.borrow()
-        {
-            place.bulkhead().abandon(ticket, hold.worker.tools.wheel.recent());
-        }
-        Some(Rc::clone(hold))
+        self.0.tell_queue(Fate::Lost);
+        self.0.is_bounded.then(|| Rc::clone(&self.0))
     }
 
     /// True if the limit has no further slot.
@@ -165,6 +168,17 @@ impl Hold {
     pub(crate) fn doubt(&self) {
         if self.end.get() == WaitEnd::Finished {
             self.end.set(WaitEnd::Doubtful);
+        }
+    }
+
+    fn tell_queue(&self, fate: Fate) {
+        if let Some((priority, since)) = self.queued.take()
+            && let Some(slot) = &*self.slot.borrow()
+            && let Place::Cluster(_, state, _) = &slot.place
+        {
+            state
+                .gate()
+                .record(priority, fate, since, self.worker.tools.wheel.recent());
         }
     }
 

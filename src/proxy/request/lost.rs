@@ -4,9 +4,8 @@
 use std::time::Duration;
 
 use bellwether_core::arbiter::OpinionSource;
-use bellwether_core::blame::{Ending, was_patient};
+use bellwether_core::blame::{Ending, is_fair, was_patient};
 use bellwether_core::status::{Harm, Loss, PRESENT};
-use bellwether_core::written::Key;
 use bellwether_core::{AttemptOutcome, Moment, Phase, Reason};
 
 use crate::request::cx::RequestCx;
@@ -58,17 +57,6 @@ impl RequestCx {
                 .is_some_and(|endpoint| endpoint.state.last_response.answered_within(present, now))
     }
 
-    /// False for a client that has left, if the breaker is the default and has no fallback to offer. It would only refuse
-    /// the requests that could wait for the end of the hang.
-    fn counts_for_breaker(&self) -> bool {
-        self.upstream.breaker.ending != Ending::ClientLeft
-            || self.has_written(Key::Outage)
-            || self.route().is_some_and(|route| route.fallback.is_some())
-            || self
-                .active_breaker()
-                .is_some_and(|(_, active)| !active.settings.is_for_outages())
-    }
-
     /// Judges a client that has stopped waiting for the response head, by leaving or by its deadline. If the service hangs,
     /// the request has timed out.
     #[cold]
@@ -83,6 +71,9 @@ impl RequestCx {
         // An overloaded service still responds, and its usual time includes its queue, so the rules below would miss its failures.
         let overload = cluster.overload_report(now);
         let met_overload = overload.is_some_and(|overload| waited >= overload.patience / 2);
+        // The same is true behind a limit, where most of the requests that are lost never leave the queue.
+        let met_limit = self.phase.get() == Phase::Queue && cluster.is_limited() && is_fair(waited, None);
+        let met_overload = met_overload || met_limit;
         if !was_patient(waited, usual) {
             self.record.met_hang = met_overload;
             return;
@@ -98,7 +89,7 @@ impl RequestCx {
                 !endpoint.is_usable() && !endpoint.state.availability().is_drained_by(OpinionSource::Admin);
             hangs |=
                 (is_out || self.is_probe()) && !endpoint.state.last_response.answered_within(waited, now);
-            if hangs && has_responded && self.counts_for_breaker() {
+            if hangs && has_responded {
                 self.upstream.breaker.ending = Ending::TimedOut;
             }
         }

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_cluster::{Cluster, ClusterState, OverloadOptions, QueueOptions, QueueRejection};
+use bellwether_cluster::{Cluster, ClusterState, OverloadOptions, QueueOptions, QueueRejection, Turn};
 use bellwether_core::blame::Ending;
 use bellwether_core::overload::{Admission, AttemptEnd, Review, Sent, Slot, Source};
 use bellwether_core::queue::fair::Flow;
@@ -126,7 +126,11 @@ impl RequestCx {
         // The status needs the attempts even while the protection is off, and it may be switched on during an incident.
         if is_response || cluster.settings.overload.is_some() {
             let slot = self.upstream.slot.as_ref().and_then(|held| held.slot.take());
-            let endpoints = u32::try_from(cluster.endpoints.len()).unwrap_or(u32::MAX);
+            // Endpoints that are down work off no backlog. In panic mode, all of them get requests.
+            let endpoints = match cluster.serving_endpoints() {
+                0 => u32::try_from(cluster.endpoints.len()).unwrap_or(u32::MAX),
+                serving => serving,
+            };
             (overload.protection).record((sent, source), slot, end, (endpoints, || 0), now);
             overload.queue.freed();
         } else {
@@ -208,6 +212,7 @@ impl RequestCx {
             priority: self.priority,
             until: (options.queue_timeout).map_or(Moment::FAR_FUTURE, |timeout| since.plus(timeout)),
             capacity: if may_wait { options.max_queue } else { 0 },
+            is_overloaded: true,
         };
         let _queued = Queued::new(cluster, worker, since);
         let mut waiting = Waiting {
@@ -220,14 +225,11 @@ impl RequestCx {
             match cluster.admit_under_overload(source, since, wheel.now()) {
                 Admission::Wait => {
                     retry.set(wheel.now().plus(RETRY_INTERVAL));
-                    None
+                    Turn::Full
                 }
-                Admission::HeldBack => {
-                    overload.queue.shares().hold_back(source.flow());
-                    None
-                }
-                Admission::Granted(slot) => Some(Some(slot)),
-                _ => Some(None),
+                Admission::HeldBack => Turn::HeldBack,
+                Admission::Granted(slot) => Turn::Entered(Some(slot)),
+                _ => Turn::Entered(None),
             }
         });
         // Nobody is woken when a slot expires. So the request that was last refused wakes the next in line a little later.

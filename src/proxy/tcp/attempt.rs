@@ -107,6 +107,7 @@ impl Attempt {
         }
         state.load.went(took, outcome, now);
         state.last_response.record(outcome, now);
+        state.last_response.record_write(outcome, kind);
         let attempted = Attempted {
             outcome,
             kind,

@@ -2,17 +2,19 @@
 //!
 //! A client that has given up may have sent newer bytes on another connection, which its old ones would undo. But a client may also
 //! send a message and close because it expects no response. That is so if the service never responds, or if the client has not even
-//! waited for it. The end comes behind all that the client has sent, so that is read ahead.
+//! waited for it. The latter could also be a very short timeout, so newer connections let such a message go first, and it is dropped if
+//! the service has responded on one of them all the same. The end comes behind all that the client has sent, so that is read ahead.
 
 use std::future::pending;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_consistency::group::hold::HoldRefusal;
 use bellwether_core::Moment;
 
-use bellwether_cluster::Cluster;
 use bellwether_cluster::connect::ConnectError;
 use bellwether_cluster::group::queue::WaitingClient;
+use bellwether_cluster::{Cluster, ClusterState, WaitingMessage};
 use bellwether_net::Io;
 use bellwether_net::wheel::Wheel;
 use bellwether_wire::tunnel::Tunnel;
@@ -23,8 +25,12 @@ const BUFFERED: u64 = 8 << 20;
 const LITTLE: u64 = 16 << 10;
 /// Time within which a kernel sends what it has held back.
 const CATCH_UP: Duration = Duration::from_millis(250);
-/// Shorter than the timeouts of clients, so one that closes so soon after its last byte has not waited for a response.
+/// Shorter than the usual timeouts of clients, so one that closes so soon after its last byte has hardly waited for a response.
 const AT_ONCE: Duration = Duration::from_millis(25);
+/// Longest time for which a connection lets older messages go first, which is as long as those wait for a restart.
+const GIVING_WAY: Duration = Duration::from_secs(2);
+/// Interval at which it looks whether they have gone.
+const GLANCE: Duration = Duration::from_millis(10);
 /// Most bytes that are kept in order to see how a client ends.
 const WATCHED: u64 = 1 << 20;
 
@@ -42,6 +48,12 @@ pub(super) trait Caller: WaitingClient {
         false
     }
 
+    /// Notes that it has to wait until the endpoints of `cluster` accept connections again.
+    fn awaits_return(&mut self, _: &Cluster) {}
+
+    /// Waits until the older messages that a restart has held up are delivered, because it could overwrite them or be overwritten.
+    async fn give_way(&mut self, _: &Cluster, _: &Wheel) {}
+
     /// Observes the client during a wait, for as long as there is something to see.
     async fn watch(&mut self, _: &Wheel) {}
 
@@ -54,6 +66,10 @@ pub(super) struct Client<'a> {
     /// True if it has had time to give up.
     has_waited: bool,
     sending: Sending,
+    opened: Moment,
+    /// The cluster whose restart it waits for.
+    restarting: Option<Arc<ClusterState>>,
+    message: Option<WaitingMessage>,
 }
 
 /// What a client has been seen to do while it waits.
@@ -70,12 +86,20 @@ enum Sending {
 }
 
 impl<'a> Client<'a> {
-    pub(super) const fn new(tunnel: &'a mut Tunnel) -> Self {
+    pub(super) const fn new(tunnel: &'a mut Tunnel, opened: Moment) -> Self {
         Self {
             tunnel,
             has_waited: false,
             sending: Sending::Unobserved,
+            opened,
+            restarting: None,
+            message: None,
         }
+    }
+
+    /// The time at which the connection was opened, unless its client has been seen to close it, and so awaits no response.
+    pub(super) fn into_awaiting_since(self) -> Option<Moment> {
+        matches!(self.sending, Sending::Unobserved | Sending::SilentSince(_)).then_some(self.opened)
     }
 }
 
@@ -84,6 +108,21 @@ impl Caller for Client<'_> {
 
     async fn greet(&mut self, io: Io, _: &Cluster, _: usize) -> Result<Io, ConnectError> {
         Ok(io)
+    }
+
+    fn awaits_return(&mut self, cluster: &Cluster) {
+        self.restarting = Some(Arc::clone(&cluster.state));
+    }
+
+    async fn give_way(&mut self, cluster: &Cluster, wheel: &Wheel) {
+        // Messages do not wait for one another, because a backlog of them might never be cleared one by one.
+        while self.message.is_none()
+            && cluster.state.dialogue.has_older_message(self.opened)
+            && wheel.now().since(self.opened) < GIVING_WAY
+        {
+            self.awaits_return(cluster);
+            Box::pin(watching(self, wheel, wheel.sleep_until(wheel.now().plus(GLANCE)))).await;
+        }
     }
 
     async fn watch(&mut self, wheel: &Wheel) {
@@ -99,13 +138,16 @@ impl Caller for Client<'_> {
                 Sending::Finished | Sending::ClosedLater | Sending::Aborted => break,
             };
         }
+        if let (Sending::Finished, Some(state), None) = (self.sending, &self.restarting, &self.message) {
+            self.message = Some(state.dialogue.line_up(self.opened));
+        }
     }
 
     /// Without a wait, it may close its half and expect a response.
     async fn has_given_up(&mut self, cluster: &Cluster, wheel: &Wheel) -> bool {
         let expects_no_response = match self.sending {
             Sending::Aborted => return true,
-            Sending::Finished => true,
+            Sending::Finished => !cluster.state.dialogue.has_overtaken(self.opened),
             Sending::Unobserved | Sending::SilentSince(_) | Sending::ClosedLater => {
                 cluster.state.dialogue.is_one_way()
             }

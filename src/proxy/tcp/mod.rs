@@ -277,7 +277,7 @@ impl ConnectionCx {
         }
         let cluster = world.cluster(self.choose_cluster()?).ok_or(Reason::NoUpstream)?;
         check_overload(&self.worker, Priority::Normal)?;
-        let mut caller = Client::new(&mut client.tunnel);
+        let mut caller = Client::new(&mut client.tunnel, self.started);
         let (io, connected) = self
             .connect(Arc::clone(cluster), &mut caller)
             .await
@@ -289,7 +289,9 @@ impl ConnectionCx {
         };
         // The snapshot may change many times while a connection lasts.
         drop(world);
-        self.carry(client, Leg::new(io, first), connected).await
+        let awaiting_since = caller.into_awaiting_since();
+        self.carry(client, Leg::new(io, first), connected, awaiting_since)
+            .await
     }
 
     fn choose_cluster(&mut self) -> Result<ClusterId, Reason> {
@@ -334,6 +336,7 @@ impl ConnectionCx {
         }
         loop {
             self.phase = Phase::Queue;
+            client.give_way(&cluster, wheel).await;
             let mut among = None;
             if let Some(placement) = &mut placement {
                 let placed = Box::pin(self.place(placement, &cluster, client)).await?;
@@ -542,6 +545,7 @@ impl ConnectionCx {
                 .or_else(|| cluster.state.await_return())
                 .ok_or(last)?,
         );
+        client.awaits_return(cluster);
         self.timeline.begin_wait(&self.worker, WaitKind::Restart);
         watching(client, wheel, wheel.sleep_until(wheel.now().plus(pause))).await;
         self.timeline.end_wait(&self.worker);
@@ -659,7 +663,7 @@ impl ConnectionCx {
             None => {
                 self.timeline.begin_wait(&self.worker, WaitKind::Queue);
                 let wheel = &self.worker.tools.wheel;
-                let entry = watching(client, wheel, admission.wait(Deadline::NEVER)).await?;
+                let entry = watching(client, wheel, admission.wait(Deadline::NEVER, false)).await?;
                 self.timeline.end_wait(&self.worker);
                 entry
             }
@@ -674,6 +678,7 @@ impl ConnectionCx {
         client: &mut Leg,
         mut leg: Leg,
         mut connected: Connected,
+        awaiting_since: Option<Moment>,
     ) -> Result<(), Reason> {
         self.phase = Phase::Upgrade;
         let worker = Rc::clone(&self.worker);
@@ -683,7 +688,8 @@ impl ConnectionCx {
             named.or(Err(Reason::Denied))?;
         }
         let tie = connected.tie.as_deref_mut();
-        let mut watch = ConnectionObserver::new(&worker, &connected.cluster, tie, &self.carried);
+        let mut watch =
+            ConnectionObserver::new(&worker, &connected.cluster, tie, &self.carried, awaiting_since);
         watch.measure_waits(self.outgoing.as_deref());
         let idle = self.tcp.idle_timeout;
         let endpoint = &mut leg.tunnel;

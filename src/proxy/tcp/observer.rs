@@ -20,6 +20,8 @@ pub(super) struct ConnectionObserver<'a> {
     cluster: &'a Cluster,
     tie: Option<&'a mut Tie>,
     carried: &'a Cell<Carried>,
+    /// Time at which the connection was opened, unless its client closed it during a wait.
+    awaiting_since: Option<Moment>,
     /// Time of the endpoint's last bytes, unless the client has sent some since: then it waits for a response.
     answered: Option<Moment>,
     /// The task, while the connection is to end in its next pause.
@@ -43,6 +45,7 @@ impl<'a> ConnectionObserver<'a> {
         cluster: &'a Cluster,
         tie: Option<&'a mut Tie>,
         carried: &'a Cell<Carried>,
+        awaiting_since: Option<Moment>,
     ) -> Self {
         Self {
             answered: Some(worker.tools.wheel.recent()),
@@ -50,6 +53,7 @@ impl<'a> ConnectionObserver<'a> {
             cluster,
             tie,
             carried,
+            awaiting_since,
             ending: None,
             measured: Measured::No,
             reason: None,
@@ -110,7 +114,7 @@ impl TunnelObserver for ConnectionObserver<'_> {
     fn moved(&mut self, carried: Carried) {
         let before = self.carried.replace(carried);
         if before.down == 0 && carried.down > 0 {
-            self.cluster.state.dialogue.responded();
+            self.cluster.state.dialogue.responded(self.awaiting_since);
         }
         let (metrics, worker) = (&self.cluster.metrics, self.worker.id);
         metrics.bytes(worker, Direction::Sent, carried.up - before.up);

@@ -333,7 +333,6 @@ fn outlier_settings(
         consecutive_5xx: count(written.consecutive_5xx.value),
         failure_rate: written.failure_rate.value.map(|rate| rate.fraction()),
         min_requests: written.min_requests.value,
-        relative: written.failure_rate.value.map(|_| outlier::Relative::default()),
         latency_factor: written.latency_factor.value.map(f64::from),
         window: written.window.value,
         max_ejection_percent: written.max_ejection_percent.fraction(),

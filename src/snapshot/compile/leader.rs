@@ -123,6 +123,7 @@ fn group_settings(leader: &Leader, preset: Option<Preset>, sources: &LeaderSourc
         registry: sources.fixed.is_some()
             || sources.sentinels().is_some()
             || sources.registries.iter().any(decides),
+        registry_has_lease: sources.sentinels().is_none() || !sources.registries.is_empty(),
         registry_grace: max_age,
         // A dead leader keeps its lease for this long, and waiting requests must not spend their retries on it.
         retry_unreachable: leader

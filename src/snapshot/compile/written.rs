@@ -27,7 +27,6 @@ pub(crate) fn of_route(policy: &Policy) -> WrittenKeys {
 pub(crate) fn of_cluster(cluster: &Cluster) -> WrittenKeys {
     let mut keys = WrittenKeys::NONE
         .with(Key::QueueTimeout, cluster.limits.queue_timeout.is_written())
-        .with(Key::SlowStart, cluster.slow_start.is_written())
         .with(Key::Panic, cluster.panic.is_written());
     if let Some(outlier) = &cluster.outlier_detection.value {
         // Beside `latency_factor`, `min_requests` is meant for that.

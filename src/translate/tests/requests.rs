@@ -59,14 +59,13 @@ impl Proxy {
 
     /// None if the executable has not been built, as with `cargo test -p`. Its ports become sockets in a folder.
     pub(crate) fn run(documents: &[Value]) -> Option<Self> {
-        let program = std::env::current_exe()
-            .ok()?
-            .parent()?
-            .with_file_name("bellwether");
-        if !program.exists() {
-            eprintln!("left out: {} has not been built", program.display());
+        // Cargo puts it into the folder of the profile, somewhere above this test.
+        let test = std::env::current_exe().ok()?;
+        let mut places = test.ancestors().map(|folder| folder.join("bellwether"));
+        let Some(program) = places.find(|place| place.is_file()) else {
+            eprintln!("left out: the executable `bellwether` has not been built");
             return None;
-        }
+        };
         let folder = tempfile::tempdir().expect("a folder");
         let mut files = support::texts(support::edge(&support::translate(documents)));
         let root = files.get_mut(ROOT_FILE)?;

@@ -244,7 +244,7 @@ impl Link {
         };
         if kind == SETTINGS {
             let mut changed = frame.to_vec();
-            for setting in changed[HEADER..].chunks_exact_mut(6) {
+            for setting in changed[HEADER..].as_chunks_mut::<6>().0 {
                 if setting.starts_with(&SETTINGS_INITIAL_WINDOW_SIZE) {
                     setting[2..].copy_from_slice(&self.inflow.first.to_be_bytes());
                 }

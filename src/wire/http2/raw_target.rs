@@ -177,7 +177,7 @@ impl Detour {
         // In the same coding it is never longer than the path, so the frame does not grow.
         let text = match literal.is_huffman {
             true => huffman::encode_number(&digits),
-            false => [b'?']
+            false => (*b"?")
                 .into_iter()
                 .chain(digits.iter().map(|digit| DIGITS[usize::from(*digit)]))
                 .collect(),

@@ -131,6 +131,20 @@ class Cell(Generic[S]):
         await self.resume(self.ours + self.theirs)
         await self.linger(CALM)
 
+    async def watch_drill(self) -> None:
+        """Leaves a promoted replica beside the primary, and restarts Bellwether meanwhile."""
+        await self.linger()
+        await self.bellwether.restart()
+        self.journal.note("Bellwether has restarted")
+        await self.linger()
+
+    async def cut_power(self) -> None:
+        """Kills the replica, and a little later the primary."""
+        await self.system.kill(self.system.replica)
+        await self.linger(2)
+        await self.crash_primary()
+        await self.linger(2)
+
     async def crash_primary(self) -> None:
         await self.system.kill(self.system.primary)
         self.crashed_at = time.monotonic()

@@ -42,6 +42,11 @@ clusters: {{ db: {{ endpoints: {self.endpoints}, leader: {json.dumps(system.lead
         reports = await asyncio.gather(self.command("status"), self.command("leader", "db"))
         return "".join(output for _, output in reports)
 
+    async def restart(self) -> None:
+        """A deployment, which keeps the state file."""
+        await self.proxy.program.end()
+        self.proxy.program = await self.system.lab.start("bellwether-again", self.system.lab.binary, "run", "-c", self.proxy.path)
+
     async def update_endpoints(self) -> None:
         previous, self.endpoints = self.endpoints, self.current_endpoints()
         self.proxy.path.write_text(self.proxy.path.read_text().replace(previous, self.endpoints))

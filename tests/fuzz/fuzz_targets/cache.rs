@@ -2,6 +2,8 @@
 #![no_main]
 #![allow(dead_code, reason = "the store is left out")]
 
+#[path = "../../../src/cache/audience.rs"]
+mod audience;
 #[path = "../../../src/message/conditions.rs"]
 mod conditions;
 #[path = "../../../src/cache/directives.rs"]
@@ -38,15 +40,17 @@ use std::time::Duration;
 
 use bellwether_core::Moment;
 use bellwether_headers::Headers;
+use bellwether_route::HashKey;
 use http::{HeaderName, HeaderValue};
 
+use audience::{Audience, KeyRules};
 use conditions::{NewerCopy, Selection, select};
 use freshness::{Settings, StaleIfError};
 use key::UrlPrefix;
-use request::{Audience, Wishes};
+use request::Wishes;
 use response::{Exchange, judge};
 
-const NAMES: [&str; 12] = [
+const NAMES: [&str; 13] = [
     "cache-control",
     "pragma",
     "expires",
@@ -59,6 +63,7 @@ const NAMES: [&str; 12] = [
     "if-modified-since",
     "if-range",
     "range",
+    "cookie",
 ];
 const SETTINGS: Settings = Settings {
     ttl: Some(Duration::from_secs(60)),
@@ -96,6 +101,16 @@ libfuzzer_sys::fuzz_target!(|input: &[u8]| {
         assert!(range.start < range.end && range.end <= 100);
     }
     drop(str::from_utf8(input).map(UrlPrefix::parse));
+
+    // An ignored cookie must not hide the one behind it.
+    let rules = KeyRules {
+        ignored: &[HashKey::Cookie("_ga*".to_owned())],
+        ..KeyRules::default()
+    };
+    let earlier = headers.get("cookie").map_or(&b""[..], |value| value.as_bytes());
+    let session = HeaderValue::from_bytes(&[earlier, b"; session=1"].concat()).expect("both parts are valid");
+    headers.insert(HeaderName::from_static("cookie"), session);
+    assert!((headers.lines()).any(|line| rules.audience_of(&line) == Audience::Credentialed));
 
     // Nothing before it, such as an open quote, may hide a `private`.
     let earlier = headers

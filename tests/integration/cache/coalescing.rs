@@ -90,7 +90,7 @@ async fn a_crowd_makes_one_fetch_for_each_variant() {
 async fn after_a_private_response_requests_no_longer_wait_for_each_other() {
     let response = "HTTP/1.1 200 OK\r\ncache-control: private\r\ncontent-length: 1\r\n\r\n{lang}";
     let (app, gate) = gated("", response);
-    let proxy = proxy(&config("cache: { ttl: 1h }", &app)).await;
+    let proxy = proxy(&config("cache: { ttl: 1h, ignore: 'header:x-lang' }", &app)).await;
     let fields = ["x-lang: 0\r\n", "x-lang: 1\r\n", "x-lang: 2\r\n"];
     for reach_the_service in [1, 6] {
         gate.send_replace(false);

@@ -2,6 +2,7 @@
 
 mod coalescing;
 mod consistency;
+mod hangs;
 mod operators;
 mod outages;
 mod privacy;
@@ -109,7 +110,7 @@ async fn an_expired_response_is_revalidated_and_a_cookie_in_the_304_reaches_only
             _ => (200, fields, "page".to_owned()),
         }
     });
-    let proxy = proxy(&config("cache: true", &app)).await;
+    let proxy = proxy(&config("cache: { ignore: 'header:x-new' }", &app)).await;
     get(&proxy, "/", "").await;
     let confirmed = get(&proxy, "/", "").await;
     assert_eq!((confirmed.status, &*confirmed.text()), (200, "page"));
@@ -203,6 +204,32 @@ async fn the_service_answers_a_range_of_a_response_that_it_has_compressed() {
     let part = get(&proxy, "/", "accept-encoding: br\r\nrange: bytes=1-2\r\n").await;
     assert_eq!((part.status, &*part.text()), (206, "ag"));
     assert!(is_hit(&get(&proxy, "/", "accept-encoding: br\r\n").await));
+}
+
+#[tokio::test]
+async fn a_range_reaches_the_service_unless_it_counts_the_bytes_of_a_fresh_entry() {
+    let app = service(|request| {
+        let fields = if request.target == "/fresh" {
+            FRESH
+        } else {
+            "cache-control: max-age=0\r\netag: \"1\"\r\n"
+        };
+        (
+            200,
+            fields.to_owned(),
+            request.fields.get("range").unwrap_or("whole").to_owned(),
+        )
+    });
+    let proxy = proxy(&config("cache: true", &app)).await;
+    for (target, bytes) in [("/fresh", "wh"), ("/stale", "bytes=0-1")] {
+        assert_eq!(
+            get(&proxy, target, "range: bytes=0-1\r\n").await.text(),
+            "bytes=0-1"
+        );
+        assert_eq!(get(&proxy, target, "").await.text(), "whole");
+        assert_eq!(get(&proxy, target, "range: 0-9\r\n").await.text(), "0-9");
+        assert_eq!(get(&proxy, target, "range: bytes=0-1\r\n").await.text(), bytes);
+    }
 }
 
 #[tokio::test]

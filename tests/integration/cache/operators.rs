@@ -1,6 +1,7 @@
 //! What operators see of the cache, and how they purge it.
 
 use super::{FRESH, config, get, is_hit, service};
+use crate::support::client::Client;
 use crate::support::eventually_async;
 use crate::support::proxy::{Proxy, Start, proxy};
 
@@ -51,6 +52,51 @@ async fn a_purge_takes_a_route_or_a_prefix_and_needs_the_rights_of_an_operator()
         .await
         .status;
     assert!(purge == drain && purge >= 400, "{purge}");
+}
+
+#[tokio::test]
+async fn a_purge_during_an_upgrade_reaches_the_old_process_too() {
+    let app = service(|_| (200, FRESH.to_owned(), String::new()));
+    let lasting = "runtime: { overload: off, drain: { min: 1m, max: 1m } }\n";
+    let mut proxy = proxy(&(config("cache: true", &app) + lasting)).await;
+    let mut old = Client::connect(proxy.web()).await;
+    old.get("/").await;
+    let _replaced = proxy.begin_replacement().await;
+    eventually_async("the new process takes the order", || async {
+        purge(&proxy, "site").await == (true, "purged 1 response\n".to_owned())
+    })
+    .await;
+    assert!(!is_hit(&old.get("/").await));
+}
+
+#[tokio::test]
+async fn only_headers_and_cookies_can_be_ignored() {
+    let app = service(|_| (200, String::new(), String::new()));
+    for (setting, error) in [
+        ("ignore: client_ip", "cannot ignore `client_ip`"),
+        ("key: 'cookie:a*'", "cannot be a part of the key"),
+    ] {
+        let stderr = Start::new(&config(&format!("cache: {{ {setting} }}"), &app))
+            .fail()
+            .await
+            .stderr;
+        assert!(stderr.contains(error), "{stderr}");
+    }
+}
+
+#[tokio::test]
+async fn a_hit_allows_each_origin_of_a_list() {
+    let app = service(|_| (200, FRESH.to_owned(), String::new()));
+    let proxy = proxy(&config(
+        "cache: true, cors: ['https://a.example', 'https://b.example']",
+        &app,
+    ))
+    .await;
+    for origin in ["https://a.example", "https://b.example"] {
+        let answer = get(&proxy, "/", &format!("origin: {origin}\r\n")).await;
+        assert_eq!(answer.fields.get("access-control-allow-origin"), Some(origin));
+    }
+    assert_eq!(app.requests(), 1);
 }
 
 #[tokio::test]

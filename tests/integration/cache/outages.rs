@@ -25,7 +25,7 @@ async fn reads_survive_errors_and_the_loss_of_the_service_and_status_says_so() {
         )
     });
     let proxy = proxy(&config("cache: { stale_if_error: 1h }", &app)).await;
-    for target in ["/", "/strict", "/deleted", "/"] {
+    for target in ["/", "/strict", "/deleted", "/healthz", "/"] {
         assert!(
             !is_hit(&get(&proxy, target, "").await),
             "a healthy service gets every request"
@@ -43,7 +43,7 @@ async fn reads_survive_errors_and_the_loss_of_the_service_and_status_says_so() {
     );
 
     app.stopped().await;
-    for target in ["/plain", "/strict", "/deleted"] {
+    for target in ["/plain", "/strict", "/deleted", "/healthz"] {
         assert!(get(&proxy, target, "").await.status >= 500, "{target}");
     }
     eventually_async("status reports stale responses", || async {
@@ -74,7 +74,7 @@ async fn a_timeout_and_shedding_count_as_errors() {
         }
         Ok(())
     });
-    let full = "cache: { stale_if_error: 1h }, max_in_flight: 1";
+    let full = "cache: { stale_if_error: 1h, ignore: 'header:x-hang' }, max_in_flight: 1";
     let proxy = proxy(&config(full, &app)).await;
     let mut client = Client::connect(proxy.web()).await;
     client.get("/").await;
@@ -87,7 +87,10 @@ async fn a_timeout_and_shedding_count_as_errors() {
     assert_eq!(app.requests(), 3);
 
     proxy
-        .reload(&config("cache: { stale_if_error: 1h }, timeout: 100ms", &app))
+        .reload(&config(
+            "cache: { stale_if_error: 1h, ignore: 'header:x-hang' }, timeout: 100ms",
+            &app,
+        ))
         .await;
     let stale = get(&proxy, "/", "x-hang: 1\r\n").await;
     assert!(

@@ -1,6 +1,7 @@
 //! One user's response never reaches another, and the cache bypasses no rule.
 
 use super::{FRESH, config, get, is_hit, service};
+use crate::support::eventually_async;
 use crate::support::proxy::{proxy, with};
 use crate::support::upstream::Upstream;
 
@@ -12,11 +13,15 @@ fn greeter() -> Upstream {
             "authorization",
             "x-api-key",
             "x-seen",
+            "x-org",
             "x-forwarded-host",
         ];
         let who: String = names.iter().flat_map(|name| request.fields.all(name)).collect();
         let fields = match &*request.target {
-            "/public" => "cache-control: public, max-age=3600\r\n",
+            "/public" => "cache-control: s-maxage=3600\r\n",
+            "/download" => "cache-control: public, max-age=0\r\netag: \"1\"\r\n",
+            "/file" => "cache-control: public\r\n",
+            "/package" => "cache-control: public, max-age=3600\r\n",
             "/fresh" => FRESH,
             "/login" => "set-cookie: id=1\r\n",
             _ => "",
@@ -62,9 +67,74 @@ async fn users_and_strangers_each_get_their_own_page_in_any_order() {
 }
 
 #[tokio::test]
+async fn public_is_no_consent_and_a_lifetime_from_the_route_is_not_for_unknown_headers() {
+    let app = greeter();
+    let proxy = proxy(&config("cache: { ttl: 1h, stale_while_revalidate: 1h }", &app)).await;
+    for target in ["/", "/download", "/file"] {
+        for user in [
+            "cookie: ada\r\n",
+            "x-org: north\r\n",
+            "",
+            "x-org: south\r\n",
+            "cookie: bob\r\n",
+        ] {
+            assert_eq!(
+                get(&proxy, target, user).await.text(),
+                get(&proxy, "/plain", user).await.text(),
+                "{target}"
+            );
+        }
+        assert!(
+            is_hit(&get(&proxy, target, "accept-language: de\r\n").await),
+            "{target}"
+        );
+    }
+    get(&proxy, "/package", "cookie: ada\r\n").await;
+    assert!(!is_hit(&get(&proxy, "/package", "").await));
+    assert!(is_hit(&get(&proxy, "/package", "cookie: ada\r\n").await));
+}
+
+#[tokio::test]
+async fn status_prints_the_setting_that_lets_each_tenant_use_the_cache() {
+    let app = greeter();
+    let proxy = proxy(&config("cache: { ttl: 1h }", &app)).await;
+    let tenant = |name: &str, visitor: u8| format!("x-org: {name}\r\ncookie: _ga={visitor}\r\n");
+    get(&proxy, "/", "").await;
+    let setting = r#"ignore: ["cookie:_ga"], key: ["header:x-org"]"#;
+    eventually_async("status names them", || async {
+        assert!(!is_hit(&get(&proxy, "/", &tenant("north", 1)).await));
+        let overview = proxy.admin_get("/api/v1/overview").await.text();
+        overview.contains(&setting.replace('"', "\\\""))
+    })
+    .await;
+    proxy
+        .reload(&config(&format!("cache: {{ ttl: 1h, {setting} }}"), &app))
+        .await;
+    for name in ["north", "south"] {
+        get(&proxy, "/", &tenant(name, 1)).await;
+        let again = get(&proxy, "/", &tenant(name, 2)).await;
+        assert!(is_hit(&again) && again.text().contains(name), "{again:?}");
+    }
+}
+
+#[tokio::test]
+async fn what_the_cluster_hashes_is_in_the_key() {
+    let app = greeter();
+    let hashed = "    load_balancing: { policy: ring_hash, hash_on: 'header:x-org' }\n";
+    let proxy = proxy(&with("    cache: true\n", hashed, &[app.address()])).await;
+    for (name, is_known) in [("north", false), ("south", false), ("north", true)] {
+        let answer = get(&proxy, "/fresh", &format!("x-org: {name}\r\n")).await;
+        assert_eq!(
+            (answer.text().starts_with(name), is_hit(&answer)),
+            (true, is_known)
+        );
+    }
+}
+
+#[tokio::test]
 async fn what_the_proxy_adds_from_the_client_is_part_of_the_key_and_not_of_the_entry() {
     let app = greeter();
-    let settings = "cache: { ttl: 1h }, request_headers: { set: { x-seen: '{header:x-team}' } }, \
+    let settings = "cache: { ttl: 1h, ignore: ['header:x-team', 'header:x-name'] }, request_headers: { set: { x-seen: '{header:x-team}' } }, \
                     response_headers: { add: { x-for: '{header:x-name}' } }";
     let trusting = "web: { address: 127.0.0.1:0, trusted_proxies: [127.0.0.1] }";
     let proxy = proxy(&config(settings, &app).replace("web: 127.0.0.1:0", trusting)).await;

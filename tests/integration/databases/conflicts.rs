@@ -86,27 +86,6 @@ async fn removing_a_server_from_the_cluster_settles_its_conflict() {
 }
 
 #[tokio::test]
-async fn stopping_a_promoted_replica_returns_the_writes_only_if_it_has_none_of_its_own() {
-    for has_written in [false, true] {
-        let ([_primary, replica], [a, b]) = pair().await;
-        let site = Site::new(&[("a", a), ("b", b)]);
-        let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
-        writes_go_to(&proxy, "a").await;
-        replica.ask(&["replicaof", "no", "one"]);
-        phase_is(&proxy, "conflict").await;
-        if has_written {
-            replica.ask(&["set", "b", "1"]);
-            asked_again(&proxy).await;
-        }
-        drop(replica);
-        match has_written {
-            true => stays_in_conflict(&proxy).await,
-            false => writes_go_to(&proxy, "a").await,
-        }
-    }
-}
-
-#[tokio::test]
 async fn keep_current_keeps_its_leader_beside_a_promoted_replica_and_does_not_fail_over_to_that() {
     let ([primary, replica], [a, b]) = pair().await;
     let site = Site::new(&[("a", a), ("b", b)]);

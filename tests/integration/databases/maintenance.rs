@@ -1,10 +1,8 @@
 //! Routine work on one server, which must neither take the writes from the leader nor stop them.
 
-use std::time::Duration;
-
 use super::conflicts::writes_go_to;
 use super::redis::pair;
-use super::{EVENTUAL, Site, asked_again, explains, reads_go_to};
+use super::{EVENTUAL, Site, explains, reads_go_to};
 use crate::support::client::get;
 use crate::support::eventually_async;
 use crate::support::group::{group, phase_is, write};
@@ -37,40 +35,6 @@ async fn a_server_that_starts_writable_gets_nothing_even_when_the_leader_fails()
 }
 
 #[tokio::test]
-async fn a_promotion_beside_a_running_primary_counts_only_if_the_replica_was_up_to_date() {
-    let primary = Postgres::start(None).await;
-    let (delayed, current) = (primary.replica().await, primary.replica().await);
-    let site = Site::new(&[
-        ("a", primary.address()),
-        ("delayed", delayed.address()),
-        ("current", current.address()),
-    ]);
-    let config = site.config(EVENTUAL, POSTGRES);
-    let watching = proxy(&config).await;
-    reads_go_to(&watching, "/", "delayed").await;
-    // A promotion would first replay everything that the replica has received.
-    delayed.sql("alter system set primary_conninfo = ''");
-    delayed.sql("select pg_reload_conf()");
-    explains(&watching, "does not follow").await;
-    primary.sql("create table t (n int)");
-    tokio::time::sleep(Duration::from_secs(5)).await;
-    delayed.sql("select pg_promote()");
-    explains(&watching, "it was promoted while it lacked writes").await;
-    assert_eq!(write(&watching, "").await.text(), "a");
-
-    let newcomer = proxy(&config).await;
-    asked_again(&newcomer).await;
-    let written = write(&newcomer, "").await;
-    assert!(written.status == 503 || written.text() == "a", "{written:?}");
-
-    current.sql("select pg_promote()");
-    eventually_async("the control gets the writes", || async {
-        write(&watching, "").await.text() == "current"
-    })
-    .await;
-}
-
-#[tokio::test]
 async fn a_primary_that_has_lost_its_data_is_followed_only_once_its_replica_does_or_it_is_listed_alone() {
     let mut primary = Postgres::start(None).await;
     primary.sql("create table t (); select pg_switch_wal()");
@@ -92,12 +56,16 @@ async fn a_primary_that_has_lost_its_data_is_followed_only_once_its_replica_does
     empty.take_place_of(&mut primary).await;
     crate::status::problem(&of_both, "foreign_member").await;
     write(&of_both, "").await.is_refusal(503, "no_leader");
+    let newcomer = proxy(&site.config(EVENTUAL, POSTGRES)).await;
+    explains(&newcomer, "is behind a replica").await;
+    write(&newcomer, "").await.is_refusal(503, "no_leader");
     writes_go_to(&of_one, "a").await;
 
     its_replica.take_place_of(&mut replica).await;
-    its_replica.follow(&empty);
+    its_replica.follow(&empty).await;
     writes_go_to(&of_both, "a").await;
     reads_go_to(&of_both, "/", "b").await;
+    writes_go_to(&newcomer, "a").await;
     assert!(of_both.stderr().contains("the proxy follows the leader although"));
 }
 
@@ -130,4 +98,23 @@ async fn sentinels_that_count_from_zero_again_stop_no_writes_even_while_a_replic
     })
     .await;
     phase_is(&proxy, "steady").await;
+}
+
+#[tokio::test]
+async fn a_new_proxy_does_without_its_sentinels_only_if_all_servers_agree() {
+    let ([_primary, replica], [a, b]) = pair().await;
+    let site = Site::new(&[("a", a), ("b", b)]);
+    let leader = format!(
+        "preset: sentinel, hold: 1s, sentinel: {{ addresses: ['{}'], name: kv }}",
+        free()
+    );
+    let config = site.config(EVENTUAL, &leader);
+    let early = proxy(&config).await;
+    writes_go_to(&early, "a").await;
+
+    drop(replica);
+    let late = proxy(&config).await;
+    phase_is(&late, "isolated").await;
+    assert_eq!(write(&late, "").await.status, 503);
+    writes_go_to(&early, "a").await;
 }

@@ -8,6 +8,7 @@ mod mysql;
 mod outages;
 mod patroni;
 mod postgres;
+mod promotions;
 mod redis;
 mod writing_reads;
 

@@ -10,7 +10,7 @@ use crate::support::client::{Answer, get};
 use crate::support::eventually;
 use crate::support::group::{held, outcome, phase_is, write, write_later};
 use crate::support::proxy::proxy;
-use crate::support::redis::free;
+use crate::support::redis::{Redis, free};
 use crate::support::upstream::Upstream;
 
 const SESSIONS: &str = "{ cluster: app, consistency: read_your_writes }";
@@ -91,15 +91,21 @@ async fn reads_go_on_beside_a_read_only_primary_and_are_labelled_once_it_is_gone
     assert_eq!((&*read.text(), is_degraded(&read)), ("b", true));
 }
 
+/// A replica that is paused still answers probes, but applies nothing.
+fn fall_behind(replica: &Redis, primary: &Redis) {
+    replica.ask(&["client", "pause", "60000", "write"]);
+    // Redis 6.2.5 counts the first write that it holds back as applied.
+    primary.ask(&["set", "key", "1"]);
+    primary.ask(&["set", "key", "2"]);
+}
+
 #[tokio::test]
 async fn without_a_primary_a_read_waits_for_a_write_that_the_replica_lacks() {
     let ([primary, replica], [a, b]) = pair().await;
     let site = Site::new(&[("a", a), ("b", b)]);
     let proxy = proxy(&site.config(SESSIONS, &format!("{PATIENT}, timeout: 250ms"))).await;
     reads_go_to(&proxy, "/", "b").await;
-    // A replica that is paused still answers probes, but applies nothing.
-    replica.ask(&["client", "pause", "60000", "write"]);
-    primary.ask(&["set", "key", "1"]);
+    fall_behind(&replica, &primary);
     write(&proxy, "").await;
     primary.signal(Signal::STOP);
     phase_is(&proxy, "leader_unreachable").await;
@@ -118,8 +124,7 @@ async fn a_read_that_has_waited_out_a_long_stall_is_served_by_the_primary() {
     let site = Site::new(&[("a", a), ("b", b)]);
     let proxy = proxy(&site.config(SESSIONS, "preset: redis, timeout: 250ms")).await;
     reads_go_to(&proxy, "/", "b").await;
-    replica.ask(&["client", "pause", "60000", "write"]);
-    primary.ask(&["set", "key", "1"]);
+    fall_behind(&replica, &primary);
     write(&proxy, "").await;
     primary.signal(Signal::STOP);
     phase_is(&proxy, "leader_unreachable").await;
@@ -189,7 +194,7 @@ async fn a_former_primary_that_returns_writable_gets_no_writes_even_when_its_suc
     // Making the successor a replica of the former primary hands the lead back.
     primary.ask(&["config", "set", "repl-diskless-sync", "no"]);
     drop(replica);
-    let _rebuilt = crate::support::redis::Redis::with(&[
+    let _rebuilt = Redis::with(&[
         "--port",
         &b.port().to_string(),
         "--replicaof",

@@ -2,6 +2,7 @@
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
+use std::time::UNIX_EPOCH;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -19,11 +20,14 @@ fn agent(address: SocketAddr, mut state: Value) -> (Upstream, Arc<Mutex<Value>>)
     let state = Arc::new(Mutex::new(state));
     let shared = Arc::clone(&state);
     let upstream = Upstream::on(TcpListener::bind(address).unwrap(), move |mut peer| {
-        let state = shared.lock().clone();
+        let mut state = shared.lock().clone();
         async move {
             let Some(request) = peer.request().await? else {
                 return Ok(());
             };
+            if state["renews"] == true {
+                state["dcs_last_seen"] = UNIX_EPOCH.elapsed().unwrap().as_secs().into();
+            }
             // The test says in `lacks_lock` and `ttl` what only the other resources of the API tell.
             let (status, body) = match &*request.target {
                 "/leader" if state["role"] != "primary" || state["lacks_lock"] == true => (503, state),
@@ -137,10 +141,11 @@ type Agent = (Upstream, Arc<Mutex<Value>>);
 
 /// A primary and a replica that streams, with the settings for their Patroni.
 fn cluster(ttl: Option<u64>) -> ([Agent; 2], Site, String) {
-    let primary = json!({ "role": "primary", "timeline": 1, "xlog": { "location": 9 }, "ttl": ttl });
+    let primary = json!({ "role": "primary", "timeline": 1, "xlog": { "location": 9 }, "ttl": ttl, "patroni": { "version": "4.1.6" } });
     let a = agent(([127, 0, 0, 1], 0).into(), primary);
     let port = a.0.address().port();
-    let replica = json!({ "role": "replica", "timeline": 1, "xlog": { "replayed_location": 9 }, "replication_state": "streaming" });
+    let replica = json!({ "role": "replica", "timeline": 1, "xlog": { "replayed_location": 9 }, "replication_state": "streaming",
+        "patroni": { "version": "4.1.6" } });
     let b = agent(([127, 0, 0, 2], port).into(), replica);
     let site = Site::new(&[("a", a.0.address()), ("b", b.0.address())]);
     (
@@ -181,6 +186,38 @@ async fn a_replica_that_has_stopped_streaming_gets_no_reads() {
     replica.lock()["replication_state"] = Value::Null;
     reads_go_to(&proxy, "/", "a").await;
     explains(&proxy, "does not follow").await;
+    // This version never reports the state, whatever the other members do.
+    replica.lock()["patroni"]["version"] = "3.0.2".into();
+    reads_go_to(&proxy, "/", "b").await;
+}
+
+#[tokio::test]
+async fn a_ttl_below_twenty_seconds_counts_only_for_a_version_that_obeys_it() {
+    let ([(_a, primary), _replica], site, leader) = cluster(Some(10));
+    let proxy = proxy(&site.config(EVENTUAL, &leader)).await;
+    for (version, expected) in [("3.0.2", 5.0..8.0), ("3.2.0", 12.0..15.1)] {
+        primary.lock()["patroni"]["version"] = version.into();
+        eventually_async(version, || async {
+            let seconds = group(&proxy).await["leader"]["usable_seconds"].as_f64();
+            seconds.is_some_and(|seconds| expected.contains(&seconds))
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn the_holder_of_the_lock_gets_writes_after_a_restore_to_an_earlier_timeline() {
+    let ([(_a, primary), (_b, replica)], site, leader) = cluster(None);
+    primary.lock()["timeline"] = 5.into();
+    *replica.lock() = json!({ "state": "stopped", "role": "replica", "timeline": 5 });
+    let proxy = proxy(&site.config(EVENTUAL, &leader)).await;
+    assert_eq!(write(&proxy, "").await.text(), "a");
+    primary.lock()["timeline"] = 2.into();
+    eventually_async("the earlier timeline is followed", || async {
+        group(&proxy).await["leader"]["epoch"].to_string().contains('2')
+    })
+    .await;
+    assert_eq!(write(&proxy, "").await.text(), "a");
 }
 
 #[tokio::test]
@@ -212,4 +249,53 @@ async fn without_a_user_the_port_of_the_database_shows_that_it_has_crashed_with_
     database.stopped().await;
     explains(&proxy, "is down").await;
     write(&proxy, "").await.is_refusal(503, "no_leader");
+}
+
+#[tokio::test]
+async fn a_later_timeline_takes_the_writes_from_a_lock_holder_only_if_that_has_lost_its_lock() {
+    for is_second_cluster in [false, true] {
+        let ([(_a, leader), (_b, other)], site, settings) = cluster(None);
+        leader.lock()["renews"] = true.into();
+        let proxy = proxy(&site.config(EVENTUAL, &settings)).await;
+        super::conflicts::writes_go_to(&proxy, "a").await;
+        leader.lock()["lacks_lock"] = (!is_second_cluster).into();
+        *other.lock() = json!({ "state": "running", "role": "primary", "timeline": 2, "renews": true });
+        if is_second_cluster {
+            explains(&proxy, "a second Patroni cluster").await;
+            assert_eq!(write(&proxy, "").await.text(), "a");
+            *leader.lock() = json!({ "state": "stopped", "role": "replica" });
+            explains(&proxy, "accept-epoch").await;
+            crate::support::group::phase_is(&proxy, "no_leader").await;
+            proxy.admin_post("/api/v1/leaders/app/accept-epoch", "{}").await;
+        }
+        let began = tokio::time::Instant::now();
+        eventually_async("the other gets the writes", || async {
+            write(&proxy, "").await.text() == "b"
+        })
+        .await;
+        assert!(
+            began.elapsed().as_secs() < 20,
+            "it has waited for the old claim to expire"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_second_cluster_that_was_promoted_while_the_proxy_was_stopped_gets_no_writes() {
+    let ([(_a, leader), (_b, other)], site, settings) = cluster(None);
+    leader.lock()["renews"] = true.into();
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("state");
+    let config =
+        site.config(EVENTUAL, &settings) + &format!("runtime: {{ state_file: {} }}\n", file.display());
+    let first = proxy(&config).await;
+    crate::support::eventually("the leader is saved", || {
+        std::fs::read_to_string(&file).is_ok_and(|text| text.contains("\"leader\""))
+    })
+    .await;
+    drop(first);
+    *other.lock() = json!({ "state": "running", "role": "primary", "timeline": 2, "renews": true });
+    let second = proxy(&config).await;
+    explains(&second, "a second Patroni cluster").await;
+    assert_eq!(write(&second, "").await.text(), "a");
 }

@@ -50,11 +50,14 @@ async fn an_unchanged_application_reads_its_writes() {
     let routes = format!("{{ match: {{ path: /old }}, cluster: app, consistency: eventual }}, {SESSIONS}");
     let proxy = proxy(&site.config(&routes, LOGIN)).await;
     reads_go_to(&proxy, "/", "b").await;
+    primary.sql("alter system set wal_writer_delay = '2s'");
+    primary.sql("select pg_reload_conf()");
     for setting in ["on", "off"] {
-        primary.sql(&format!("alter role test set synchronous_commit = {setting}"));
         session_reaches(&proxy, &write(&proxy, "").await, "b").await;
         replica.sql("select pg_wal_replay_pause()");
-        primary.sql("insert into t values (1)");
+        primary.sql(&format!(
+            "set synchronous_commit = {setting}; insert into t values (1)"
+        ));
         let written = write(&proxy, "").await;
         assert_ne!(read_after(&proxy, &written).await.text(), "b", "{setting}");
         assert_ne!(get(proxy.web(), "/").await.text(), "b", "without the session");
@@ -92,14 +95,14 @@ async fn after_a_promotion_only_replicas_of_the_new_primary_serve() {
     assert_eq!(before.text(), "old");
     session_reaches(&proxy, &before, "new").await;
     old.stop();
-    new.sql("select pg_promote()");
+    new.promote();
     let after = write(&proxy, "").await;
     assert_eq!(after.text(), "new");
     assert_eq!(group(&proxy).await["forks"][0]["exact"], true);
     explains(&proxy, "does not follow").await;
     assert_eq!(get(proxy.web(), "/").await.text(), "new");
 
-    replica.follow(&new);
+    replica.follow(&new).await;
     session_reaches(&proxy, &after, "replica").await;
     session_reaches(&proxy, &before, "replica").await;
 

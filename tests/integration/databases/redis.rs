@@ -23,8 +23,8 @@ pub(super) async fn pair() -> ([Redis; 2], [SocketAddr; 2]) {
 }
 
 #[tokio::test]
-async fn frozen_and_unlinked_replicas_get_no_reads_and_two_primaries_no_writes() {
-    let ([mut primary, replica], [a, b]) = pair().await;
+async fn frozen_unlinked_and_promoted_replicas_get_no_reads() {
+    let ([_primary, replica], [a, b]) = pair().await;
     let site = Site::new(&[("a", a), ("b", b)]);
     let proxy = proxy(&site.config(EVENTUAL, "preset: redis, timeout: 250ms")).await;
     reads_go_to(&proxy, "/", "b").await;
@@ -37,11 +37,8 @@ async fn frozen_and_unlinked_replicas_get_no_reads_and_two_primaries_no_writes()
     reads_go_to(&proxy, "/", "a").await;
 
     replica.ask(&["replicaof", "no", "one"]);
-    phase_is(&proxy, "conflict").await;
-    assert_eq!(write(&proxy, "").await.status, 503);
-    primary.kill();
-    phase_is(&proxy, "steady").await;
-    assert_eq!(write(&proxy, "").await.text(), "b");
+    explains(&proxy, "is not the leader").await;
+    assert_eq!(get(proxy.web(), "/").await.text(), "a");
 }
 
 #[tokio::test]

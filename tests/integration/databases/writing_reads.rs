@@ -4,13 +4,20 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use super::redis::pair;
-use super::{EVENTUAL, Site, reads_go_to};
+use super::{EVENTUAL, Site};
 use crate::grpc::{ends_with, status_of_call};
 use crate::status::problem;
 use crate::support::client::get;
 use crate::support::eventually_async;
-use crate::support::proxy::proxy;
+use crate::support::group::phase_is;
+use crate::support::proxy::{Proxy, proxy};
 use crate::support::upstream::Upstream;
+
+/// A replica serves reads a moment before the first leader is chosen, and until then its errors are not repeated anywhere.
+async fn reads_go_to(proxy: &Proxy, path: &str, name: &str) {
+    phase_is(proxy, "steady").await;
+    super::reads_go_to(proxy, path, name).await;
+}
 
 /// An application that responds with its name, and with the status that `status` gives for a target.
 fn application(name: &'static str, status: impl Fn(&str) -> u16 + Clone + Send + Sync + 'static) -> Upstream {

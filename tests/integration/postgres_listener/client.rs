@@ -1,5 +1,6 @@
 //! A client that sends any messages, and shows the answers as text.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -13,6 +14,8 @@ pub(crate) struct Client {
     reader: Mutex<BufReader<OwnedReadHalf>>,
     writer: Mutex<OwnedWriteHalf>,
     key: Vec<u8>,
+    /// The values of `ParameterStatus` messages, by name.
+    parameters: Mutex<BTreeMap<String, String>>,
 }
 
 pub(super) fn message(kind: u8, content: impl AsRef<[u8]>) -> Vec<u8> {
@@ -55,6 +58,7 @@ impl Client {
             reader: BufReader::new(reader).into(),
             writer: writer.into(),
             key: Vec::new(),
+            parameters: Mutex::default(),
         }
     }
 
@@ -67,9 +71,13 @@ impl Client {
     }
 
     pub(super) async fn with(address: SocketAddr, parameters: &str) -> Self {
+        Self::of(address, "plain", parameters).await
+    }
+
+    pub(super) async fn of(address: SocketAddr, role: &str, parameters: &str) -> Self {
         let mut client = Self::connect(address).await;
         client
-            .send(&message(0, format!("\0\x03\0\0user\0plain\0{parameters}\0\0"))[1..])
+            .send(&message(0, format!("\0\x03\0\0user\0{role}\0{parameters}\0\0"))[1..])
             .await;
         loop {
             match client.next().await.unwrap() {
@@ -90,13 +98,37 @@ impl Client {
         let kind = soon("a message", reader.read_u8()).await.ok()?;
         let mut content = vec![0; reader.read_u32().await.ok()? as usize - 4];
         reader.read_exact(&mut content).await.ok()?;
+        if let (b'S', Some((name, value))) = (kind, String::from_utf8_lossy(&content).split_once('\0')) {
+            self.parameters
+                .lock()
+                .await
+                .insert(name.to_owned(), value.to_owned());
+        }
         Some((kind, content))
     }
 
     /// The kinds of the messages up to `ReadyForQuery`; and their first columns, errors and notifications.
+    ///
+    /// Before version 14, a server reports a parameter at each assignment, even of the same value. With such a server, the transcript
+    /// has what a later one sends, which is one report at the end for each parameter that has changed.
     pub(super) async fn transcript(&self) -> (String, String) {
         let (mut kinds, mut said) = (String::new(), Vec::new());
+        let before = self.parameters.lock().await.clone();
+        let is_old = before
+            .get("server_version")
+            .is_some_and(|version| version.as_str() < "14");
         while let Some((kind, content)) = self.next().await {
+            if is_old && kind == b'S' {
+                continue;
+            }
+            if is_old && kind == b'Z' {
+                let now = self.parameters.lock().await;
+                kinds.extend(
+                    now.iter()
+                        .filter(|(name, value)| before.get(*name) != Some(value))
+                        .map(|_| 'S'),
+                );
+            }
             kinds.push(kind.into());
             let text = String::from_utf8_lossy(&content[if kind == b'D' { 6 } else { 0 }..]);
             let field = |name| {

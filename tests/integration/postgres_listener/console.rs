@@ -55,6 +55,22 @@ async fn the_console_shows_an_exhausted_pool() {
 }
 
 #[tokio::test]
+async fn a_connection_that_an_idle_session_would_give_up_is_not_active() {
+    let (_primary, _replica, proxy) = pooled(KEYS, &format!("{ROLES}; create table jobs (id serial)")).await;
+    let active = || {
+        let pools = run_psql(proxy.web().port(), "user=shop dbname=pgbouncer", "show pools");
+        pools.split('|').nth(6).unwrap().to_owned()
+    };
+    let client = session(&proxy, &["insert into jobs default values"]).await;
+    assert_eq!(active(), "0");
+    for statement in ["begin", "listen jobs; commit"] {
+        client.query(statement).await;
+        client.query("").await;
+        assert_eq!(active(), "1", "{statement}");
+    }
+}
+
+#[tokio::test]
 async fn only_listed_roles_with_their_password_reach_the_console() {
     let (mut primary, replica, proxy) = pooled(KEYS, ROLES).await;
     let version = |login: &str| {

@@ -9,8 +9,8 @@ use crate::support::{eventually, eventually_async};
 #[tokio::test]
 async fn a_crash_ends_only_sessions_that_lose_something() {
     let trigger = "create table locking (); create function l() returns trigger language plpgsql as 'begin perform pg_advisory_lock(9); return null; end';
-        create trigger l after insert on locking execute function l()";
-    let (mut primary, replica) = pair(None, trigger).await;
+        create trigger l after insert on locking execute procedure l()";
+    let (mut primary, mut replica) = pair(None, trigger).await;
     let proxy = proxy(&config([&primary, &replica], FRESH)).await;
     let idle = session(
         &proxy,
@@ -36,6 +36,13 @@ async fn a_crash_ends_only_sessions_that_lose_something() {
         ],
     )
     .await;
+    replica.detach().await;
+    eventually("replication has ended", || {
+        primary.sql("select count(*) from pg_stat_replication") == "0"
+    })
+    .await;
+    // It comes before the DDL below, after which any statement pins its session until the catalog has been loaded again.
+    let unreplicated = session(&proxy, &["insert into t values (2)"]).await;
     let mut bound = Vec::new();
     for statement in [
         "insert into locking default values",
@@ -57,13 +64,6 @@ async fn a_crash_ends_only_sessions_that_lose_something() {
     ));
     assert_eq!(killed.answer().await, "FATAL 57P01");
 
-    replica.sql("alter system set primary_conninfo = ''");
-    replica.sql("select pg_reload_conf()");
-    eventually("replication has ended", || {
-        primary.sql("select count(*) from pg_stat_replication") == "0"
-    })
-    .await;
-    let unreplicated = session(&proxy, &["insert into t values (2)"]).await;
     let writing = session(&proxy, &[]).await;
     writing
         .send(&query("insert into t select 3 from pg_sleep(60)"))
@@ -79,7 +79,7 @@ async fn a_crash_ends_only_sessions_that_lose_something() {
     }
     idle.send(&[execute("who"), sync()].concat()).await;
     waiting(&proxy, 1).await;
-    replica.sql("select pg_promote()");
+    replica.promote();
     assert_eq!(idle.answer().await, "testo'; ä");
     assert_eq!(released.query("select 1").await, "1");
     assert_eq!(
@@ -103,7 +103,7 @@ async fn a_crash_repeats_a_read_but_no_write() {
     .await;
     primary.crash();
     assert_eq!(writer.answer().await, "FATAL 08007");
-    replica.sql("select pg_promote()");
+    replica.promote();
     assert_eq!(reader.answer().await, "0");
 }
 
@@ -134,7 +134,7 @@ async fn a_paused_switchover_fails_nothing() {
     cancelled.cancel(proxy.web()).await;
     assert_eq!(cancelled.answer().await, "ERROR 57014");
     primary.stop();
-    replica.sql("select pg_promote()");
+    replica.promote();
     proxy.admin_post(RESUME, "{}").await;
     assert_eq!(open.answer().await, "");
     for client in [&idle, &cancelled] {

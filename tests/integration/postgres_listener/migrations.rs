@@ -18,9 +18,12 @@ async fn the_catalog_loads_while_a_migration_locks_a_table() {
     let schema = "create table docs (tenant text); alter table docs enable row level security;
         create policy own on docs using (tenant = current_setting('app.tenant'));
         create view entry as select set_config('app.owner', 'a', false) from t;
-        create view mine as select current_setting('app.tenant') from docs;
-        create function counted() returns bigint return (select count(*) from docs); insert into t values (1)";
+        create view mine as select current_setting('app.tenant') from docs; insert into t values (1)";
     let (primary, replica) = pair(None, schema).await;
+    // Older servers store every function body as text.
+    if primary.version() >= 14 {
+        primary.sql("create function counted() returns bigint return (select count(*) from docs)");
+    }
     let migration = Client::new(primary.address()).await;
     migration.query("begin; alter table docs add added int").await;
     let proxy = proxy(&with_workers(&primary, &replica, &format!("pool: 1, {FRESH}"))).await;
@@ -159,8 +162,13 @@ async fn a_tenant_has_its_own_types_right_after_they_have_come_to_differ() {
         [a.query("select price()").await, b.query("select price()").await],
         ["1"; 2]
     );
+    let direct = Client::new(primary.address()).await;
+    direct.query("set search_path = b, public; select price()").await;
     primary.sql("alter table b.prices alter price type numeric(7, 2); update b.prices set price = 1.49");
-    assert_eq!(b.query("select price()").await, "1.49");
+    // Version 10 keeps the row type that a session has first seen.
+    let wanted = if primary.version() > 10 { "1.49" } else { "1" };
+    assert_eq!(direct.query("select price()").await, wanted);
+    assert_eq!(b.query("select price()").await, wanted);
 }
 
 #[tokio::test]
@@ -170,7 +178,7 @@ async fn a_setting_from_a_trigger_survives_the_first_load_of_a_large_catalog() {
     let owner = Client::to(primary.address(), "large").await;
     let setup = "do $$ begin for n in 1..4500 loop execute format('create type t%s as ()', n); end loop; end $$;
         create function enter() returns trigger language plpgsql as $$ begin set app.tenant = 'a'; return new; end $$;
-        create table entries (); create trigger enters before insert on entries execute function enter()";
+        create table entries (); create trigger enters before insert on entries execute procedure enter()";
     assert_eq!(owner.query(setup).await, "");
     let (one, other) = (
         Client::to(proxy.web(), "large").await,

@@ -1,16 +1,20 @@
 //! The listener for PostgreSQL, with real servers.
 
+mod acknowledged;
 mod client;
 mod console;
 mod controls;
 mod costs;
 mod failover;
+mod login_state;
 mod logins;
 mod migrations;
+mod pinning;
 mod pool;
 mod reads;
 mod reuse;
 mod rights;
+mod sequences;
 mod signals;
 mod switchover;
 

@@ -122,6 +122,8 @@ async fn a_session_keeps_what_it_has_and_the_next_finds_none_of_it() {
     one.send(&query("set timezone = 'Cuba'")).await;
     assert_eq!(one.transcript().await.0, "CSZI");
 
+    // A session that has called `currval` keeps its connection for longer after an insert.
+    assert_eq!(one.query("select currval('jobs_id_seq')").await, "ERROR 55000");
     one.query("insert into jobs default values").await;
     one.query("select pg_get_serial_sequence('jobs', 'id')").await;
     other
@@ -371,6 +373,8 @@ async fn what_unseen_code_has_left_ends_with_the_next_catalog() {
     assert_eq!(one.query(PROCESS).await, other.query(PROCESS).await);
     primary.sql("create view fresh as select keep()");
     assert_eq!(one.query("table fresh").await, "1");
+    // On a busy machine, the next regular load can be half a minute away.
+    other.query("create table causes_a_load ()").await;
     eventually_async("the connection is reset", || async {
         one.query("select 1").await;
         other.query("select count(*) from pg_prepared_statements").await == "0"
@@ -458,7 +462,7 @@ async fn sessions_that_fill_the_server_make_room_for_the_catalog() {
 async fn bound_sessions_starve_nobody_and_share_again() {
     let cascade = "create table parents (id int primary key); create table children (id int references parents on delete cascade);
         create function lock_up() returns trigger language plpgsql as 'begin perform pg_advisory_lock(3); return old; end';
-        create trigger locks after delete on children for each row execute function lock_up();
+        create trigger locks after delete on children for each row execute procedure lock_up();
         insert into parents values (1); insert into children values (1)";
     let (primary, _replica, proxy) = pooled("pool: 1", cascade).await;
     let (one, other) = (session(&proxy, &[]).await, session(&proxy, &[]).await);
@@ -505,7 +509,8 @@ async fn bound_sessions_starve_nobody_and_share_again() {
         new.query("show work_mem").await == "77MB"
     })
     .await;
-    primary.sql("select pg_terminate_backend(pid, 20000) from pg_stat_activity where usename = 'plain'");
+    let terminate = "select count(pg_terminate_backend(pid)) from pg_stat_activity where usename = 'plain'";
+    eventually("they have ended", || primary.sql(terminate) == "0").await;
     assert_eq!(
         one.query("insert into t values (1); select count(*) from t")
             .await,
@@ -591,7 +596,7 @@ async fn replicas_a_switchover_and_a_replacement_work_with_a_pool() {
     }
     waiting(&proxy, 12).await;
     primary.stop();
-    replica.sql("select pg_promote()");
+    replica.promote();
     proxy.admin_post(RESUME, "{}").await;
     for (tenant, client) in all.iter().enumerate() {
         assert_eq!(client.answer().await, tenant.to_string());

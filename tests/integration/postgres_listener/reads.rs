@@ -12,7 +12,7 @@ const TRAPS: &str = "
     create view over_view as table over_sequence;
     create function swallow() returns int language plpgsql as 'begin delete from u where false; return 1; exception when others then return 0; end';
     create function place(int, int) returns bool stable language sql as 'select pg_is_in_recovery()';
-    create operator === (function = place, leftarg = int, rightarg = int);
+    create operator === (procedure = place, leftarg = int, rightarg = int);
     create table one as select 1 n;
     create function of_row(one) returns bool stable language sql as 'select pg_is_in_recovery()';
     create table secured as select 1 n; alter table secured enable row level security;
@@ -116,26 +116,31 @@ async fn reads_see_every_commit_and_outlive_their_replica() {
     let proxy = proxy(&config([&primary, &replica], &FRESH.replace("2s", "300ms"))).await;
     let (reader, control) = (Client::new(proxy.web()).await, Client::new(eventual.web()).await);
     reach_replica(&eventual, &control).await;
-    for (n, (address, setting)) in [(primary.address(), "on"), (proxy.web(), "off")]
-        .into_iter()
-        .enumerate()
+    for (n, (address, setting)) in [
+        (primary.address(), "on"),
+        (proxy.web(), "off"),
+        (primary.address(), "off"),
+    ]
+    .into_iter()
+    .enumerate()
     {
         let writer = Client::new(address).await;
         writer.query(&format!("set synchronous_commit = {setting}")).await;
         reach_replica(&proxy, &reader).await;
         replica.sql("select pg_wal_replay_pause()");
-        eventually("replay has paused", || {
-            replica.sql("select pg_get_wal_replay_pause_state()") == "paused"
-        })
-        .await;
+        // An older server does not tell whether it has noticed the request.
+        if replica.version() >= 14 {
+            eventually("replay has paused", || {
+                replica.sql("select pg_get_wal_replay_pause_state()") == "paused"
+            })
+            .await;
+        }
         writer.query(&format!("insert into t values ({n})")).await;
         let read = format!("select count(*) from t where n = {n}");
         assert_eq!(reader.query(&read).await, "1", "{setting}");
         assert_eq!(control.query(&read).await, "0");
         replica.sql("select pg_wal_replay_resume()");
     }
-
-    status_has(&proxy, "ALTER ROLE bellwether SET synchronous_commit").await;
 
     let endless = query("select count(*) from generate_series(1, 50000) a, generate_series(1, 50000) b");
     let running = "select count(*) from pg_stat_activity where usename = 'plain' and state = 'active' and query ~ 'series'";
@@ -155,7 +160,7 @@ async fn reads_see_every_commit_and_outlive_their_replica() {
     // This proxy does not know the key.
     control.cancel(proxy.web()).await;
     assert_eq!(control.answer().await, "ERROR 57014");
-    assert_eq!(reader.query("select count(*) from t").await, "2");
+    assert_eq!(reader.query("select count(*) from t").await, "3");
 }
 
 #[tokio::test]
@@ -376,7 +381,6 @@ async fn any_conversation_is_answered_so_in_a_pool_whose_connections_change_hand
     converse(true).await;
 }
 
-#[expect(clippy::print_stdout, reason = "shows the conversation of a test that fails")]
 async fn converse(is_pooled: bool) {
     let (primary, replica) = pair(None, "").await;
     primary.sql("create database twin template postgres");

@@ -107,7 +107,10 @@ async fn sessions_share_a_plan_only_if_it_means_the_same_to_them() {
     }
     // The first two sessions have each used one copy four times.
     let uses = "select max(generic_plans) from pg_prepared_statement() where statement = 'table t'";
-    assert_eq!(pairs[0][0].query(uses).await, "8");
+    // Older servers do not count them.
+    if primary.version() >= 14 {
+        assert_eq!(pairs[0][0].query(uses).await, "8");
+    }
     primary.sql("alter table t alter n type bigint");
     assert_eq!(pairs[1][0].ask(&[execute("s4_1"), sync()]).await, "ERROR 0A000");
     let closed = [message(b'C', "Ss3_0\0"), execute("s3_0"), sync()];
@@ -192,11 +195,11 @@ async fn connection_options_survive_every_reset_on_a_shared_connection() {
     }
     assert_eq!(through.query(PROCESS).await, process);
 
-    // The proxy cannot step in between the statements of a script.
+    // The proxy cannot step in between the statements of a function.
     let script = format!("reset all; {show}");
     let refused = Client::with(proxy.web(), options).await;
     refused.query("begin").await;
-    assert_eq!(refused.query(&script).await, "FATAL 0A000");
+    assert_eq!(refused.query("do 'begin reset all; end'").await, "FATAL 0A000");
     other.query("select 1").await;
     both(&[query(&script)]).await;
     assert_eq!(other.query(show).await, clean);
@@ -267,10 +270,10 @@ async fn sessions_that_are_pinned_again_and_again_cost_no_logins() {
 }
 
 #[tokio::test]
-async fn pinned_sessions_leave_room_for_administrators() {
+async fn pinned_sessions_leave_room_for_administrators_and_for_the_pool() {
     let (mut primary, _replica, proxy) =
-        pooled("pool: { size: 1, wait: 3s }", "alter role plain nosuperuser").await;
-    primary.sql("alter system set max_connections = 16");
+        pooled("pool: { size: 1, wait: 10s }", "alter role plain nosuperuser").await;
+    primary.sql("alter system set max_connections = 18");
     primary.stop();
     primary.start_again().await;
     let mut clients = Vec::new();
@@ -283,9 +286,41 @@ async fn pinned_sessions_leave_room_for_administrators() {
     }
     assert!(served >= 3, "{served}");
     assert_eq!(Client::new(primary.address()).await.query("select 1").await, "1");
-    status_has(&proxy, "postgres_pool_bound").await;
-    clients[0].query("unlisten jobs").await;
+    status_has(&proxy, "postgres_pool_pinned").await;
+    status_has(&proxy, &format!("{served} by LISTEN")).await;
     assert_eq!(clients[served].query("select 1").await, "1");
+    // Nothing shows that this is going to pin its session, which would leave no connection for the others.
+    let hidden = "do $$ begin execute 'lis' || 'ten jobs'; end $$";
+    assert_eq!(clients[served].query(hidden).await, "");
+    assert_eq!(clients[served + 1].query("select 1").await, "1");
+    assert_eq!(clients[served].answer().await, "FATAL 53300");
+    drop(clients.drain(..2));
+    eventually_async("there is room again", || async {
+        clients[served].query("listen jobs").await.is_empty()
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn idle_connections_of_other_roles_make_room_for_a_pinned_session() {
+    let roles = "alter role plain nosuperuser; create role open login";
+    let (mut primary, _replica, proxy) = pooled("pool: { size: 12, wait: 10s }", roles).await;
+    primary.sql("alter system set max_connections = 22");
+    primary.stop();
+    primary.start_again().await;
+    let mut others = Vec::new();
+    for _ in 0..12 {
+        others.push(session(&proxy, &["begin", "select txid_current()"]).await);
+    }
+    for other in &others {
+        assert_eq!(other.query("commit").await, "");
+    }
+    let mut listeners = Vec::new();
+    for _ in 0..4 {
+        let client = Client::of(proxy.web(), "open", "database\0postgres").await;
+        assert_eq!(client.query("listen jobs").await, "");
+        listeners.push(client);
+    }
 }
 
 #[tokio::test]

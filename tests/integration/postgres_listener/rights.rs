@@ -151,7 +151,7 @@ async fn sessions_outlast_a_new_password() {
         paused.text()
     );
     primary.stop();
-    replica.sql("select pg_promote()");
+    replica.promote();
     proxy.admin_post(RESUME, "{}").await;
     assert_eq!(ask("select txid_current() > 0"), "t");
     drop(input);

@@ -8,7 +8,7 @@ use crate::support::proxy::{Proxy, proxy};
 
 const LONG: &str = r#"{"max": "1m"}"#;
 const JOBS: &str = "create table jobs (id serial, at timestamp);
-    create extension moddatetime; create trigger stamp before update on jobs for each row execute function moddatetime(at);
+    create extension moddatetime; create trigger stamp before update on jobs for each row execute procedure moddatetime(at);
     create function add_job() returns void language plpgsql as 'begin insert into jobs default values; notify jobs; end';
     create function enter() returns void language plpgsql as 'begin perform set_config(''app.tenant'', ''a'', false); end';
     create function lock_up() returns void language plpgsql as 'begin perform pg_advisory_lock(1); end'";
@@ -52,7 +52,7 @@ async fn a_pause_carries_over_what_it_can_and_names_the_rest() {
     caller.send(&query("select add_job()")).await;
     waiting(&proxy, 1).await;
     primary.stop();
-    replica.sql("select pg_promote()");
+    replica.promote();
     proxy.admin_post(RESUME, "{}").await;
 
     assert_eq!(caller.answer().await, "");
@@ -78,7 +78,7 @@ async fn a_listener_survives_a_resume_that_comes_before_the_new_primary_is_known
     tokio::join!(proxy.admin_post(RESUME, "{}"), async {
         // Longer than `timeout`, for which the members are asked in any case.
         tokio::time::sleep(std::time::Duration::from_secs(3)).await;
-        replica.sql("select pg_promote()");
+        replica.promote();
     });
     assert_eq!(listener.query("select pg_listening_channels()").await, "jobs");
 }
@@ -130,7 +130,7 @@ async fn a_replaced_process_keeps_its_sessions_and_takes_a_pause() {
     })
     .await;
     primary.stop();
-    replica.sql("select pg_promote()");
+    replica.promote();
     proxy.admin_post(RESUME, "{}").await;
     assert_eq!(client.answer().await, "a");
 }
@@ -159,7 +159,7 @@ async fn a_statement_whose_table_has_changed_fails_as_without_a_switchover() {
     assert_eq!([&*expected[0], &*expected[5]], ["ERROR 0A000", "1"]);
     assert_eq!(proxy.admin_post(PAUSE, LONG).await.status, 200);
     primary.stop();
-    replica.sql("select pg_promote()");
+    replica.promote();
     proxy.admin_post(RESUME, "{}").await;
     assert_eq!(recover(&moved).await, expected);
 }
@@ -171,9 +171,9 @@ async fn reads_go_on_between_a_demotion_and_the_promotion() {
         let proxy = proxy(&config([&primary, &replica], keys)).await;
         let reader = session(&proxy, &[]).await;
         reach_replica(&proxy, &reader).await;
-        let signal = format!("{}/standby.signal", primary.sql("show data_directory"));
-        primary.sql(&format!("insert into t values (7); copy (select) to '{signal}'"));
+        primary.sql("insert into t values (7)");
         primary.stop();
+        primary.demote();
         // Until the former primary responds, nothing proves that the replica has its last commit.
         reader.send(&query("table t")).await;
         waiting(&proxy, 1).await;

@@ -23,5 +23,7 @@ pub(crate) fn are_allowed() -> bool {
 
 /// Reports a skipped test in the form that `ci/test.sh` collects.
 pub(crate) fn left_out() {
-    eprintln!("left out: a small disk or a private /etc needs mounts in a user namespace");
+    eprintln!(
+        "left out: a small disk, a mock control group or a private /etc needs mounts in a user namespace"
+    );
 }

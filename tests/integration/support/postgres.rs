@@ -1,4 +1,4 @@
-//! PostgreSQL as Debian ships it, in a folder of its own.
+//! A PostgreSQL server in a folder of its own. Its programs are those in `POSTGRES_BIN`, or Debian's.
 
 use std::os::unix::fs::{PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
@@ -25,6 +25,9 @@ fn user() -> Option<u32> {
 }
 
 fn program(name: &str) -> PathBuf {
+    if let Some(folder) = std::env::var_os("POSTGRES_BIN").filter(|_| !name.starts_with('/')) {
+        return Path::new(&folder).join(name);
+    }
     let versions = std::fs::read_dir("/usr/lib/postgresql")
         .into_iter()
         .flatten()
@@ -89,12 +92,61 @@ impl Postgres {
         replica
     }
 
-    pub(crate) fn follow(&self, primary: &Self) {
-        self.sql(&format!(
-            "alter system set primary_conninfo = '{}'",
-            primary.url()
-        ));
-        self.sql("select pg_reload_conf()");
+    /// The major version.
+    pub(crate) fn version(&self) -> u32 {
+        let text = std::fs::read_to_string(self.folder.path().join("data/PG_VERSION"));
+        text.expect("our file")
+            .trim()
+            .parse()
+            .expect("version 10 or later")
+    }
+
+    /// Waits until the replica has become a primary. `pg_promote()` exists only from version 12 on.
+    pub(crate) fn promote(&self) {
+        self.run("pg_ctl", &["promote", "-D", "data"]);
+    }
+
+    pub(crate) async fn follow(&mut self, primary: &Self) {
+        self.stream_from(&primary.url()).await;
+    }
+
+    /// Leaves the replica without a primary.
+    pub(crate) async fn detach(&mut self) {
+        self.stream_from("").await;
+    }
+
+    /// Before version 13, this needs a restart.
+    async fn stream_from(&mut self, url: &str) {
+        let setting = format!("primary_conninfo = '{url}'");
+        if self.version() >= 12 {
+            self.sql(&format!("alter system set {setting}"));
+        } else {
+            // Here an empty value would mean libpq's defaults.
+            self.write_recovery_conf(if url.is_empty() { "" } else { &setting });
+        }
+        if self.version() >= 13 {
+            self.sql("select pg_reload_conf()");
+        } else {
+            self.stop();
+            self.start_again().await;
+        }
+    }
+
+    /// Makes the server a replica at its next start.
+    pub(crate) fn demote(&self) {
+        if self.version() >= 12 {
+            std::fs::write(self.folder.path().join("data/standby.signal"), "").expect("our folder");
+        } else {
+            self.write_recovery_conf("");
+        }
+    }
+
+    /// Before version 12, this file has the settings of a replica.
+    fn write_recovery_conf(&self, setting: &str) {
+        let path = self.folder.path().join("data/recovery.conf");
+        let settings = format!("standby_mode = on\nrecovery_target_timeline = latest\n{setting}\n");
+        std::fs::write(&path, settings).expect("our folder");
+        chown(&path, user(), user()).expect("our file");
     }
 
     /// Stops another server, and restarts this one at its address.

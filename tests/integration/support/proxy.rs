@@ -158,6 +158,13 @@ impl Start {
         self
     }
 
+    /// Lets the process take the folder `cgroup` in its folder for its control group, in a mount namespace of its own.
+    /// The test must skip itself unless `mounts::are_allowed`.
+    pub(crate) fn with_control_group(mut self) -> Self {
+        self.mounts += "mount --bind cgroup /sys/fs/cgroup && ";
+        self
+    }
+
     /// Runs the process after these `ulimit` commands.
     pub(crate) fn with_limits(mut self, commands: String) -> Self {
         self.limits = Some(commands);

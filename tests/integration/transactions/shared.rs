@@ -315,7 +315,7 @@ async fn a_direct_connection_keeps_its_prepared_statements() {
     );
     let shop = Shop::with_postgres(&postgres.url());
     let proxy = shop.proxy(ONCE).await;
-    postgres.sql("create trigger note after insert on bellwether_transactions execute function note()");
+    postgres.sql("create trigger note after insert on bellwether_transactions execute procedure note()");
     assert_eq!(post(proxy.web(), "/invoices", "a").await.status, 201);
     assert_eq!(postgres.sql("select prepared > 0 from seen"), "t");
 }

@@ -8,9 +8,9 @@ use crate::support::client::{ask, get};
 use crate::support::{eventually, eventually_async};
 
 #[tokio::test]
-async fn the_errors_of_one_client_open_no_default_breaker() {
+async fn the_errors_of_one_client_open_no_breaker_without_thresholds() {
     let hits = async |script: &'static [Script]| {
-        Lab::start("retry: off", script)
+        Lab::start("retry: off, circuit_breaker: { mode: enforce }", script)
             .await
             .count(Count::PacedHits(60, 50))
             .await

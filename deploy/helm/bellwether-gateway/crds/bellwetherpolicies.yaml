@@ -103,7 +103,7 @@ spec:
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     circuit_breaker:
-                      description: "Rejects requests immediately with 503 while the service is down, instead of sending it more."
+                      description: "Detects that the service is down. The default breaker rejects nothing, and only diverts requests to a `fallback`. One that you configure, if only as `{ mode: enforce }`, responds with 503 immediately while it is open."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     allow:
@@ -224,7 +224,7 @@ spec:
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     slow_start:
-                      description: "The time over which a new or recovered endpoint ramps up to its full share of the traffic."
+                      description: "The time over which a new or recovered endpoint ramps up to its full share of the traffic, starting at a tenth. Set it for a service that needs to warm up."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     connect_timeout:
@@ -341,7 +341,7 @@ spec:
                                 nullable: true
                                 x-kubernetes-preserve-unknown-fields: true
                               circuit_breaker:
-                                description: "Rejects requests immediately with 503 while the service is down, instead of sending it more."
+                                description: "Detects that the service is down. The default breaker rejects nothing, and only diverts requests to a `fallback`. One that you configure, if only as `{ mode: enforce }`, responds with 503 immediately while it is open."
                                 nullable: true
                                 x-kubernetes-preserve-unknown-fields: true
                               failure_when:

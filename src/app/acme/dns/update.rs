@@ -36,7 +36,8 @@ pub(super) async fn send(
     );
     let signer = signer.map_err(|error| error.to_string())?;
     let what = format!("the update of {name} in the zone {zone}");
-    let records = Record::from_rdata(name, TTL, RData::TXT(TXT::new(vec![value.to_owned()]))).into();
+    let text = TXT::try_new([value.as_bytes()].into_iter()).map_err(|error| error.to_string())?;
+    let records = Record::from_rdata(name, TTL, RData::TXT(text)).into();
     let mut request = match change {
         Change::Add => update_message::append(records, zone, false, false),
         Change::Remove => update_message::delete_by_rdata(records, zone, false),

@@ -125,15 +125,22 @@ fn position(server: &Row, is_source: bool) -> Option<String> {
     }
 }
 
-/// MariaDB: the part of a replica's position that other servers than its only source have written.
-fn inherited(server: &Row, channels: &[Row]) -> Option<String> {
+/// MariaDB: the part of a replica's position that its only source has written itself, or else the rest.
+fn applied_part(server: &Row, channels: &[Row], is_of_source: bool) -> Option<String> {
     let [channel] = channels else { return None };
     let source = column(channel, &["Master_Server_Id"]);
     let all = column(server, &["applied"])?.split(',');
     gtid::of_mariadb(
-        &all.filter(|gtid| gtid.split('-').nth(1) != source)
+        &all.filter(|gtid| (gtid.split('-').nth(1) == source) == is_of_source)
             .collect::<Vec<_>>(),
     )
+}
+
+/// MariaDB: true if the server has written all its data itself. A replica can have the last transaction too, as after `ANALYZE TABLE`.
+fn is_only_writer(server: &Row) -> bool {
+    let text = |name| column(server, &[name]).unwrap_or_default();
+    let is_own = |gtid: &str| gtid.split('-').nth(1) == column(server, &["id"]);
+    text("written").split(',').all(is_own) && text("applied").split_terminator(',').all(is_own)
 }
 
 fn read(server: &Row, channels: &[Row]) -> Value {
@@ -156,7 +163,9 @@ fn read(server: &Row, channels: &[Row]) -> Value {
         "position": position,
         "position_as_source": self::position(server, true).filter(|_| is_writable),
         "applied": column(server, &["applied"]).and_then(|applied| gtid::of_mariadb(&[applied])),
-        "inherited": inherited(server, channels),
+        "inherited": applied_part(server, channels, false),
+        "from_source": applied_part(server, channels, true),
+        "is_only_writer": is_only_writer(server),
         "is_linked": !channels.is_empty() && channels.iter().all(runs),
         "is_writable": is_writable,
         "server_id": column(server, &["id"]),

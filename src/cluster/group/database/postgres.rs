@@ -25,11 +25,9 @@ const SEGMENT_HEADER: u64 = 40;
 pub(super) struct Client {
     pub(super) client: tokio_postgres::Client,
     /// The last snapshot, which changes whenever a transaction ends.
-    pub(super) snapshot: Value,
+    snapshot: Value,
     /// Position that includes all asynchronous commits of that snapshot.
-    pub(super) committed: u64,
-    /// A session may have committed asynchronously, although no setting of the server or a role says so.
-    pub(super) suspects_unflushed: bool,
+    committed: u64,
     /// The last whole answer.
     last: Value,
     /// Parts of the question that fail, each with the words of the server.
@@ -84,7 +82,6 @@ impl Client {
             client,
             snapshot: Value::Null,
             committed: 0,
-            suspects_unflushed: false,
             last: Value::Null,
             lacking: Vec::new(),
             lacking_until: Instant::now(),
@@ -124,12 +121,7 @@ impl Client {
     /// Asks for role and position alone, which costs a fraction, and repeats the rest of the last answer.
     pub(super) async fn query_position(&mut self) -> Result<Value, Failure> {
         let parts = [question::ROLE, question::POSITION, question::COMMITS];
-        let needed = if self.last["is_asynchronous"] == true {
-            3
-        } else {
-            2
-        };
-        match self.ask(&parts[..needed]).await? {
+        match self.ask(&parts).await? {
             Value::Object(news) if news.get("role") == Some(&self.last["role"]) => {
                 let mut answer = self.last.clone();
                 for (name, value) in news {
@@ -177,21 +169,24 @@ impl Client {
     }
 
     /// Replicas get only what is flushed, and an asynchronous commit is not flushed yet. Other records may stay unflushed
-    /// for 15 s, so the insert position counts only when a transaction has ended.
+    /// for 15 s, so the insert position counts only when a transaction has ended. A read that needs such records can go to
+    /// the primary. `ack` and failovers would have to wait, so they include them only where commits are asynchronous by default.
     fn with_commits(&mut self, mut answer: Value) -> Value {
         let number = |name: &str| answer[name].as_u64();
         if let (Some(inserted), Some(page), Some(segment)) =
             (number("inserted"), number("page"), number("segment"))
-            && (std::mem::take(&mut self.suspects_unflushed) || answer["is_asynchronous"] == true)
             && answer["snapshot"] != self.snapshot
         {
             self.snapshot = answer["snapshot"].take();
             self.committed = end_of_record(inserted, page, segment);
         }
-        answer["position"] = answer["position"]
+        let committed = answer["position"]
             .as_u64()
-            .map(|flushed| flushed.max(self.committed))
-            .into();
+            .map(|flushed| flushed.max(self.committed));
+        if answer["is_asynchronous"] == true {
+            answer["position"] = committed.into();
+        }
+        answer["committed"] = committed.into();
         answer
     }
 }
@@ -206,7 +201,7 @@ fn merge(row: &SimpleQueryRow) -> Option<Value> {
 }
 
 /// After a record that fills its page, the insert position is behind the next header, where no replica gets.
-fn end_of_record(inserted: u64, page: u64, segment: u64) -> u64 {
+pub(super) fn end_of_record(inserted: u64, page: u64, segment: u64) -> u64 {
     match (inserted.checked_rem(segment), inserted.checked_rem(page)) {
         (Some(SEGMENT_HEADER), _) => inserted - SEGMENT_HEADER,
         (_, Some(PAGE_HEADER)) => inserted - PAGE_HEADER,

@@ -28,12 +28,12 @@ pub(super) const COMMITS: &Part = &Part {
 };
 
 /// All parts. The role comes first, so that a promotion in between cannot give a primary the values of a replica.
-pub(super) const ALL: [&Part; 9] = [
+pub(super) const ALL: [&Part; 10] = [
     ROLE,
     POSITION,
     COMMITS,
     &Part {
-        name: "`synchronous_commit`, so that sessions can miss asynchronous commits",
+        name: "`synchronous_commit`, so that `ack` can miss asynchronous commits",
         sql: "json_build_object('is_asynchronous', current_setting('synchronous_commit') = 'off' or exists (
             select from pg_db_role_setting where setconfig::text ~* 'synchronous_commit=(off|false|no|0)'),
             'lacks_feedback', pg_is_in_recovery() and current_setting('hot_standby_feedback') = 'off'
@@ -55,10 +55,18 @@ pub(super) const ALL: [&Part; 9] = [
     },
     &Part {
         name: "its replicas and the point of its promotion",
-        sql: "case when not pg_is_in_recovery() then json_build_object(
-            'forked_at', pg_last_wal_replay_lsn() - '0/0',
+        sql: "json_build_object(
+            'forked_at', case when not pg_is_in_recovery() then pg_last_wal_replay_lsn() - '0/0' end,
             'senders', (select count(*) from pg_stat_get_wal_senders())
-                - (select count(*) from pg_get_replication_slots() where active and slot_type = 'logical')) end",
+                - (select count(*) from pg_get_replication_slots() where active and slot_type = 'logical'))",
+    },
+    // Monitoring roles often have this setting for themselves, and a server that has it may exempt the application's role.
+    &Part {
+        name: "whether it has been fenced with `default_transaction_read_only`",
+        sql: "case when current_setting('default_transaction_read_only') = 'on' then json_build_object('is_fenced',
+            exists (select from pg_settings where name = 'default_transaction_read_only' and source = 'configuration file')
+            and not exists (select from pg_db_role_setting
+                where setconfig::text ~* 'default_transaction_read_only=(off|false|no|0)')) end",
     },
     &Part {
         name: "its identity, which keeps unrelated clusters apart",

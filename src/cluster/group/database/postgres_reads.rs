@@ -1,20 +1,20 @@
 //! The questions to PostgreSQL that a listener for it needs: positions, verifiers and the catalog.
 
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
-use bellwether_core::Moment;
 use bellwether_postgres::Catalog;
 use tokio_postgres::types::{PgLsn, ToSql, Type};
 use tokio_postgres::{Row, Statement};
 
-use super::postgres::{Client, explain};
+use super::postgres::{Client, end_of_record, explain};
 use super::{Engine, Failure, Location, connection};
 use crate::Cluster;
 use crate::postgres::Survey;
 
-const FLUSHED: &str = "select pg_current_wal_flush_lsn()";
-const FLUSHED_AND_SNAPSHOT: &str = "select pg_current_wal_flush_lsn(), txid_current_snapshot()::text";
+const COMMITTED: &str =
+    "select pg_current_wal_flush_lsn(), txid_current_snapshot()::text, pg_current_wal_insert_lsn()";
+const WAL_SIZES: &str =
+    "select current_setting('wal_block_size')::bigint, pg_size_bytes(current_setting('wal_segment_size'))";
 const REPLAYED: &str = "select pg_last_wal_replay_lsn()";
 /// Asked first, so that a missing privilege does not fill the server's log.
 const PRIVILEGES: &str = "select has_table_privilege('pg_authid', 'select'), exists (
@@ -50,8 +50,6 @@ const MAY_LOG_IN: &str = "select from pg_roles where rolname = $1::name and rolc
 const HAS_ROOM: &str = "select from pg_database where datname = current_database() and datconnlimit < 0
     and (select rolconnlimit < 0 from pg_roles where rolname = session_user)
     and (select sum(pg_stat_get_db_numbackends(oid)) from pg_database) < current_setting('max_connections')::int * 3 / 4";
-/// Time after which `synchronous_commit` of the server and its roles is read again.
-const SETTINGS_LAST: Duration = Duration::from_secs(1);
 
 /// A connection of `leader.user`. The caller limits the times.
 pub(crate) struct PostgresConnection {
@@ -59,9 +57,10 @@ pub(crate) struct PostgresConnection {
     prepared: Option<(&'static str, Statement)>,
     verifier_query: OnceLock<(&'static str, Option<Statement>)>,
     fingerprint_query: OnceLock<Option<Statement>>,
-    is_asynchronous: bool,
-    settings_until: Moment,
-    asynchronous_commits: u64,
+    /// Sizes of a WAL page and a segment.
+    wal_sizes: Option<[u64; 2]>,
+    /// The last snapshot, and a position that includes all its commits.
+    commits: (String, u64),
 }
 
 fn failed(error: impl std::borrow::Borrow<tokio_postgres::Error>) -> Failure {
@@ -86,16 +85,16 @@ impl PostgresConnection {
         let ((io, host), _) = connection::connect(&location, cluster.settings.connect_timeout).await?;
         let own = Client::log_in(io, &host, &settings).await?;
         // The owner of a database must not get its own functions called.
-        let setup = "set search_path = pg_catalog; set standard_conforming_strings = on; set jit = off";
+        let setup = "set search_path = pg_catalog; set standard_conforming_strings = on;
+            select set_config('jit', 'off', false) where current_setting('jit', true) = 'on'";
         own.client.batch_execute(setup).await.map_err(failed)?;
         Ok(Self {
             own,
             prepared: None,
             verifier_query: OnceLock::new(),
             fingerprint_query: OnceLock::new(),
-            is_asynchronous: false,
-            settings_until: Moment::ZERO,
-            asynchronous_commits: 0,
+            wal_sizes: None,
+            commits: (String::new(), 0),
         })
     }
 
@@ -116,30 +115,25 @@ impl PostgresConnection {
         Ok(self.position(REPLAYED).await?.0)
     }
 
-    /// Position of a primary that includes every acknowledged commit. `asynchronous` counts those of the proxy's sessions that
-    /// did not wait for the disk.
-    pub(crate) async fn committed(&mut self, asynchronous: u64, now: Moment) -> Result<u64, Failure> {
-        self.own.suspects_unflushed =
-            std::mem::replace(&mut self.asynchronous_commits, asynchronous) != asynchronous;
-        if now < self.settings_until && !self.own.suspects_unflushed {
-            let (flushed, row) = self
-                .position(if self.is_asynchronous {
-                    FLUSHED_AND_SNAPSHOT
-                } else {
-                    FLUSHED
-                })
-                .await?;
-            if !self.is_asynchronous || self.own.snapshot == row.try_get::<_, &str>(1).map_err(failed)? {
-                return Ok(flushed.max(self.own.committed));
+    /// Position of a primary that includes every acknowledged commit. Any transaction may have committed without waiting for the
+    /// disk, so the insert position counts whenever one has ended. Otherwise it does not, because other records can stay unflushed,
+    /// and so out of the replicas' reach, for 15 s.
+    pub(crate) async fn committed(&mut self) -> Result<u64, Failure> {
+        let [page, segment] = match self.wal_sizes {
+            Some(sizes) => sizes,
+            None => {
+                let row = (self.own.client.query_typed_one(WAL_SIZES, &[]).await).map_err(failed)?;
+                let size = |column: usize| row.try_get(column).map(i64::unsigned_abs).map_err(failed);
+                *self.wal_sizes.insert([size(0)?, size(1)?])
             }
+        };
+        let (flushed, row) = self.position(COMMITTED).await?;
+        let snapshot: &str = row.try_get(1).map_err(failed)?;
+        if self.commits.0 != snapshot {
+            let inserted = row.try_get::<_, PgLsn>(2).map_err(failed)?;
+            self.commits = (snapshot.to_owned(), end_of_record(inserted.into(), page, segment));
         }
-        let answer = self.own.query().await?;
-        (self.is_asynchronous, self.settings_until) =
-            (answer["is_asynchronous"] == true, now.plus(SETTINGS_LAST));
-        if answer["role"] != "primary" {
-            return Err(Failure::down("it is a replica"));
-        }
-        (answer["position"].as_u64()).ok_or_else(|| Failure::not_understood("it reports no WAL position"))
+        Ok(flushed.max(self.commits.1))
     }
 
     async fn rows(

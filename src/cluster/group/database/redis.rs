@@ -112,6 +112,7 @@ fn read(info: &str) -> Result<Value, Failure> {
         "parent": field("master_replid2"),
         // The offset is that of the first byte after the fork, or -1.
         "forked_at": number("second_repl_offset").map(|offset| offset.saturating_sub(1)),
+        "senders": number("connected_slaves").unwrap_or(0),
         "is_linked": field("master_link_status") == Some("up"),
         "was_never_linked": field("master_link_down_since_seconds") == Some("-1"),
         "is_never_promoted": field("slave_priority") == Some("0"),

@@ -254,9 +254,11 @@ impl Placement {
         // A leader without its quorum does not answer, and another one may lead by then.
         let until = self.wheel.now().plus(self.leadership.sources.timeout);
         let until = until.min(self.routing.deadline);
-        (self.leadership.group)
+        let group = &self.leadership.group;
+        let at = group
             .position_after(leader.member, self.routing.since, until, &self.wheel)
-            .await
+            .await?;
+        Some(group.with_commits(leader.member, at))
     }
 
     /// False if the read would end at the leader whatever its position, so that the question can be saved.

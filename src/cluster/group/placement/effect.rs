@@ -28,6 +28,14 @@ impl Placement {
         }
     }
 
+    /// The data that a client may have seen in a response whose [position](Self::position) is `at`.
+    pub fn seen(&self, member: Member, at: (Lineage, Position), is_named: bool) -> (Lineage, Position) {
+        match is_named {
+            true => at,
+            false => self.leadership.group.with_commits(member, at),
+        }
+    }
+
     async fn next_position(&self, member: Member, within: Duration) -> Option<(Lineage, Position)> {
         let now = self.wheel.now();
         let until = now.plus(within).min(self.routing.deadline);

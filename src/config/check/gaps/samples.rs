@@ -62,7 +62,7 @@ fn member(class: &Class) -> Option<char> {
             (class.iter()).any(|range| (range.start()..=range.end()).contains(&char::from(*wanted)))
         }
     };
-    let mut preferred = [b'x']
+    let mut preferred = (*b"x")
         .into_iter()
         .chain(b'a'..=b'z')
         .chain(b'0'..=b'~')

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Claim, Effect, GroupEvent, GroupSettings, GroupState, LeaderFinding, Regression, resolve};
-use crate::group::succession::{DatabaseFacts, Rule, Standing, Verdict};
+use crate::group::succession::{DatabaseFacts, Remembered, Rule, Standing, Verdict};
 use crate::group::{Authority, EpochKind, Member, Observation, Set};
 use bellwether_core::moment::Moment;
 
@@ -30,6 +30,17 @@ impl GroupState {
         self.succession.standing(member)
     }
 
+    /// What the next process should know about a member.
+    #[must_use]
+    pub fn remembered(&self, member: Member) -> Option<Remembered> {
+        self.succession.remembered(member)
+    }
+
+    /// Takes what an earlier process knew about a member. Call it before the first report about any member.
+    pub fn recall(&mut self, member: Member, known: Remembered, now: Moment) {
+        self.succession.recall(member, known, now);
+    }
+
     /// Tells whether the configuration lists exactly one server, which is then followed whatever it reports.
     pub fn set_lists_one_server(&mut self, lists_one: bool) {
         self.succession.set_lists_one_server(lists_one);
@@ -53,7 +64,7 @@ impl GroupState {
         !said.is_own()
             || said.authority > Authority::SelfClaim
             || said.epoch.is_some_and(|epoch| epoch.kind != EpochKind::Timeline)
-            || known.is_managed
+            || (known.is_managed && !self.holds_other_lock(said.member, said.received_at))
             || known.named.is_some()
     }
 
@@ -66,6 +77,12 @@ impl GroupState {
     ) -> LeaderFinding {
         if claims.iter().any(|claim| claim.is_vouched_for) {
             return self.follow_manager(settings, claims);
+        }
+        if let Some(until) =
+            (self.succession.awaits_leader_until(settings.claim_ttl)).filter(|until| now < *until)
+        {
+            self.wake = self.wake.min(until);
+            return LeaderFinding::Nobody;
         }
         let claimants: Set = claims.iter().map(|claim| claim.member).collect();
         let incumbent = self.leader.map(|leader| leader.member);
@@ -98,7 +115,7 @@ impl GroupState {
         resolve(settings.on_conflict, self.leader, &current)
     }
 
-    /// Gives up a remembered epoch or cluster ID that stands against a primary which nothing else disputes.
+    /// Gives up a remembered epoch or cluster ID that stands against a primary which all members follow, or which a manager names.
     pub(super) fn yield_to_members(
         &mut self,
         settings: &GroupSettings,
@@ -107,7 +124,8 @@ impl GroupState {
     ) {
         let learned = self.learned.iter().filter(|(kind, _)| *kind != EpochKind::Proxy);
         let known_since = learned.map(|(_, at)| *at).max().unwrap_or(Moment::ZERO);
-        let Some(member) = self.succession.undisputed(known_since, now) else {
+        let chosen = self.chosen_by_manager(settings, known_since, now);
+        let Some(member) = chosen.or_else(|| self.succession.undisputed(known_since, now)) else {
             return;
         };
         let known = &self.members[member.index()];
@@ -116,8 +134,10 @@ impl GroupState {
             known.said.iter().filter(holds)
         };
         let is_named = claims().any(|said| said.authority == Authority::Registry);
+        // The last statement of a silent registry would fence the group again at once.
+        let is_name_needed = self.needs_registry(settings) || self.regression_now(settings, now).is_some();
         let is_forbidden = known.foreign && settings.cluster_id.is_some();
-        if !claims().any(Observation::is_own) || (settings.registry && !is_named) || is_forbidden {
+        if !claims().any(Observation::is_own) || (is_name_needed && !is_named) || is_forbidden {
             return;
         }
         let other_cluster = claims().find_map(|said| {
@@ -142,24 +162,8 @@ impl GroupState {
         }
     }
 
-    /// The leader, if a registry has only gone back to a lower number for it. It had the highest epoch and has kept running, so
-    /// no other server can have later writes.
-    pub(super) fn renumbered_leader(&self, regression: &Regression, now: Moment) -> Option<Member> {
-        let leader = self.leader?;
-        let said = &self.members[leader.member.index()].said;
-        let claims = || (said.iter()).filter(|said| said.is_claim() && now < said.usable_until());
-        let Regression::Epoch { highest, confirmed } = regression else {
-            return None;
-        };
-        (leader.epoch == *highest
-            && self.standing(leader.member) == Standing::Leader
-            && claims().any(Observation::is_own)
-            && claims().any(|said| said.authority == Authority::Registry && said.epoch == Some(*confirmed)))
-        .then_some(leader.member)
-    }
-
     /// Accepts a member. If it is the leader, whose manager has merely been redeployed, it keeps its connections.
-    pub(super) fn accept_in_place(
+    fn accept_in_place(
         &mut self,
         settings: &GroupSettings,
         member: Member,

@@ -20,7 +20,7 @@
 //! - **Durability.** A higher epoch is durable before it is first acted on ([`Effect::Persist`],
 //!   [`GroupEvent::Persisted`]), and it is learned from authenticated tokens too. Nothing unauthenticated raises it.
 //! - **Regression.** If the registry or its leader goes back behind the highest epoch, or to another cluster, the group
-//!   is fenced until an operator accepts that, or all members agree on the leader.
+//!   is fenced until the named member confirms its role, or an operator accepts that.
 //! - **Silent registry.** A registry that does not respond deposes no leader before its grace is over, nor while its
 //!   leader may continue alone.
 //! - **Precedence.** A registry counts before a quorum's claim, and that before a member's own claim. A hint makes no
@@ -40,6 +40,8 @@
 
 mod choice;
 mod identity;
+mod locks;
+mod manager;
 pub mod tenure;
 
 use std::collections::VecDeque;
@@ -48,6 +50,7 @@ use std::time::Duration;
 
 use bellwether_core::moment::Moment;
 
+use self::manager::Dissent;
 use super::delay::{Delay, Reached};
 use super::epoch::{Epoch, EpochGuarantee, EpochKind};
 use super::lineage::{Fork, Forks, Lineage};
@@ -87,6 +90,8 @@ pub struct GroupSettings {
     pub durability: Durability,
     /// True if a system outside the group decides about the leader.
     pub registry: bool,
+    /// False if the registry names a leader without a lease that could expire, as Sentinels do.
+    pub registry_has_lease: bool,
     /// Time for which the registry may be silent before its leader is given up.
     pub registry_grace: Duration,
     /// Time from a failed connection until requests try a leader again that is not probed.
@@ -109,6 +114,7 @@ impl Default for GroupSettings {
         Self {
             durability: Durability::Async,
             registry: false,
+            registry_has_lease: true,
             registry_grace: Duration::from_secs(10),
             retry_unreachable: TRIED_AGAIN,
             answers_within: None,
@@ -357,6 +363,9 @@ struct MemberEvidence {
     unreachable: Option<Moment>,
     refused: Option<Moment>,
     foreign: bool,
+    dissent: Option<Dissent>,
+    /// Time since which its agent has confirmed its lock in every report.
+    lock_since: Option<Moment>,
     /// See [`DatabaseFacts::is_managed`].
     is_managed: bool,
 }
@@ -648,6 +657,10 @@ impl GroupState {
         if said.generation != self.generation || place >= self.members.len() {
             return;
         }
+        let confirms_lock = facts.as_ref().is_some_and(|facts| facts.confirms_lock);
+        if said.is_own() && !(confirms_lock && said.is_claim()) {
+            self.members[place].lock_since = None;
+        }
         let mut last = self.members[place].said.iter();
         if last.any(|last| last.source == said.source && last.sent_at >= said.sent_at) {
             // An overtaken reply describes the past. The epoch in it was claimed all the same.
@@ -676,7 +689,14 @@ impl GroupState {
                 effects.push(Effect::Probe(leader.member));
             }
         }
-        if !self.belongs(&said, effects) {
+        let belongs = self.belongs(&said, effects);
+        if said.is_own() {
+            self.note_dissent(settings, &said);
+        }
+        if belongs && confirms_lock && said.is_claim() {
+            self.note_lock(&said);
+        }
+        if !belongs {
             return;
         }
         if said.is_claim() {
@@ -970,6 +990,7 @@ impl GroupState {
             effects.push(Effect::Probe(member));
         }
         known.unreachable = known.unreachable.max(Some(at));
+        known.dissent = None;
         self.succession.miss(member);
     }
 
@@ -1084,7 +1105,11 @@ impl GroupState {
             self.wake = over.fold(self.wake, Moment::min);
         }
         if settings.registry {
+            let own = self.claim_without_registry(settings, &claims, now);
             claims.retain(|claim| claim.authority == Authority::Registry);
+            if let Some(claim) = own.filter(|_| claims.is_empty()) {
+                return LeaderFinding::Claim(claim);
+            }
         }
         if let Some(best) = claims.iter().map(|claim| claim.authority).max() {
             claims.retain(|claim| claim.authority == best);
@@ -1129,7 +1154,8 @@ impl GroupState {
             let claims_of = known.said.iter().filter(|said| said.is_claim() && !known.foreign);
             for said in claims_of {
                 let until = self.until(settings, said);
-                let refuted = now < known.refuted_until(said);
+                let refuted = now < known.refuted_until(said)
+                    || (said.is_own() && self.holds_other_lock(said.member, now));
                 let counts =
                     settings.on_conflict == OnConflict::RejectWrites || !self.is_behind(settings, said);
                 if now < until && !refuted && counts {
@@ -1409,17 +1435,14 @@ impl GroupState {
         // The group stays fenced even if a higher epoch comes: numbers that can be used twice, such as timelines, prove
         // nothing.
         if self.fence.is_none()
-            && let Some(regression) = self.regression_now(now)
+            && let Some(regression) = self.regression_now(settings, now)
         {
             self.fence = Some(regression.clone());
-            match self.renumbered_leader(&regression, now) {
-                Some(member) => self.accept_in_place(settings, member, now, effects),
-                None => effects.push(Effect::Fenced(regression)),
-            }
+            effects.push(Effect::Fenced(regression));
         }
     }
 
-    fn regression_now(&self, now: Moment) -> Option<Regression> {
+    fn regression_now(&self, settings: &GroupSettings, now: Moment) -> Option<Regression> {
         for known in &self.members {
             let registry = |said: &&Observation| said.authority == Authority::Registry && said.is_claim();
             let Some(named) = known
@@ -1429,12 +1452,17 @@ impl GroupState {
             else {
                 continue;
             };
+            let since = known.named.map_or(Moment::FAR_FUTURE, |(_, since)| since);
+            // The member is being asked, and writes are held until it has confirmed or denied its role.
+            let is_awaited = (settings.answers_within).is_some_and(|patience| now < since.plus(patience));
+            if is_awaited && !known.answers_since(since) {
+                continue;
+            }
             if let Some(regression) = named.epoch.and_then(|epoch| self.behind(epoch, named, named)) {
                 return Some(regression);
             }
             // The leader's own report counts if it was asked after the registry had named it.
             let own = known.said.iter().filter(|said| said.is_own() && said.is_claim());
-            let since = known.named.map_or(Moment::FAR_FUTURE, |(_, since)| since);
             for said in own.filter(|said| said.sent_at >= since && now < said.usable_until()) {
                 if let (Some(was), Some(is)) = (&self.cluster_id, &said.cluster_id)
                     && was != is

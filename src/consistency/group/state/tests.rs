@@ -466,6 +466,64 @@ fn an_operator_may_accept_that_everything_known_is_over() {
 }
 
 #[test]
+fn a_quorum_that_counts_from_the_start_is_followed_unless_a_member_knows_better() {
+    // What the other member reports meanwhile, and whether the new leader is followed in the end.
+    for (other, is_followed) in [
+        (None, true),
+        (Some(Role::Follower), false),
+        (Some(Role::Leader), false),
+    ] {
+        let mut scene = Scene::quorum();
+        scene.says_with_quorum(A, Role::Leader, term(9));
+        scene.wait(secs(10));
+        for second in 0..8 {
+            scene.says_with_quorum(B, Role::Leader, term(2));
+            assert!(
+                second >= 5 || scene.leader() != Some(B),
+                "it may be about to step down"
+            );
+            if let Some(role) = other {
+                scene.says_with_quorum(A, role, term(9));
+            }
+            scene.wait(secs(1));
+        }
+        assert_eq!(scene.leader() == Some(B), is_followed, "{other:?}");
+        // Only a claim that was made beside a confirmed leader stays refuted when the other member has gone.
+        scene.wait(secs(10));
+        scene.says_with_quorum(B, Role::Leader, term(2));
+        assert_eq!(
+            scene.leader() == Some(B),
+            other != Some(Role::Leader),
+            "{other:?}"
+        );
+    }
+}
+
+#[test]
+fn a_wiped_member_that_elects_itself_is_not_followed_while_the_others_are_down() {
+    let mut scene = Scene::quorum();
+    for (member, id) in [(A, "real"), (B, "empty"), (B, "empty"), (B, "empty")] {
+        scene.wait(secs(10));
+        let mut said = scene.observation(member, Role::Leader, term(2));
+        (said.authority, said.cluster_id) = (Authority::QuorumClaim, Some(id.into()));
+        scene.hear(said);
+    }
+    assert_eq!(scene.leader(), None);
+}
+
+#[test]
+fn a_registry_that_goes_back_is_followed_once_its_choice_confirms_it_and_the_leader_has_given_up() {
+    let mut scene = Scene::registry();
+    scene.registry_says(A, key(50));
+    scene.says(A, Role::Leader, None);
+    scene.registry_says(B, key(40));
+    scene.says(B, Role::Leader, None);
+    assert_eq!(scene.phase(), GroupPhase::Fenced);
+    scene.says(A, Role::Follower, None);
+    assert_eq!(scene.leader(), Some(B));
+}
+
+#[test]
 fn of_two_sources_the_higher_epoch_is_accepted() {
     let mut scene = Scene::quorum();
     scene.step(GroupEvent::Restored(Durable {
@@ -1195,6 +1253,7 @@ fn what_a_lost_history_had_beyond_the_fork_is_lost() {
     scene.settings.takeover_delay = Some(Duration::ZERO);
     scene.says_at(A, Role::Leader, timeline(1), "1", 100);
     scene.says_at(B, Role::Follower, timeline(1), "1", 80);
+    scene.step(GroupEvent::ConnectFailed(A, scene.now));
     scene.says_at(B, Role::Leader, timeline(2), "2", 90);
     assert_eq!(scene.leader(), Some(B));
     let ask = |scene: &Scene, position| {

@@ -6,28 +6,30 @@
 //! |---|---|
 //! | All members respond, one is the primary, and the others follow it. | That primary, whatever the proxy remembers. |
 //! | There is a manager: a lock, a registry, a quorum, or an epoch that counts elections. | The server that it names. |
-//! | The leader still responds as a primary. | It keeps them, unless an up-to-date replica has been promoted. |
+//! | The leader still accepts writes. | It keeps them, unless all its other replicas have moved to a promoted one. |
 //! | The leader is gone or read-only. | A replica that has been promoted, or a server that lacks no known write. |
 //! | No leader is known, or several could succeed it. | The primary to which all evidence points, or nobody. |
 //!
 //! [`GroupState`](super::GroupState) feeds every report to `Succession`, tells it which claims still hold, and asks it. It
-//! orders the statements of a manager by their epochs itself. `standing` has the one state that is kept for each server, and
-//! `report` compares the data of two servers.
+//! orders the statements of a manager by their epochs itself. `standing` has the one state that is kept for each server,
+//! `report` compares the data of two servers, and `memory` passes both on to the next process.
 //!
 //! Invariants, which `tests/succession` checks with a model checker:
 //! * Writes never move to a server that is known to lack acknowledged writes, unless somebody has chosen it.
-//! * Nothing short of the promotion of an up-to-date replica stops the writes at a leader that responds.
+//! * Nothing that happens to a single other database moves or stops the writes of a leader that accepts them.
+//! * Once the leader is gone, a replica that is promoted gets the writes.
 //! * Members that agree get writes without a command.
 //! * At most one server is the present or last leader.
 
+mod memory;
 mod report;
 mod standing;
 
+pub use self::memory::Remembered;
 pub use self::report::{DatabaseFacts, Mode, Origin};
 pub use self::standing::{Exclusion, Standing};
 
 use self::report::Report;
-use self::standing::Acknowledged;
 use super::{Member, Observation, OnConflict, Set};
 use bellwether_core::moment::Moment;
 
@@ -36,6 +38,8 @@ use bellwether_core::moment::Moment;
 pub enum Rule {
     /// Members that all agree overrule the proxy's memory.
     Agreement,
+    /// A manager's fresh statement overrules the proxy's memory.
+    Manager,
     /// A leader that responds keeps its role.
     LeaderStays,
     /// A server that lacks acknowledged writes does not succeed a lost leader.
@@ -48,7 +52,7 @@ pub enum Rule {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Member(Member),
-    /// This member has been promoted, and the next probe of the leader will show whether that is a failover or a conflict.
+    /// A service has elected this member, and the next probe of the leader will show whether that is a failover or a conflict.
     Pending(Member),
     Conflict,
     Nobody,
@@ -70,20 +74,27 @@ struct Server {
     standing: Standing,
     /// The data of its last response, with its present mode.
     report: Report,
-    /// The time at which it was first seen as a primary, since it last was anything else.
-    primary_since: Moment,
+    /// The time at which it was first seen in its present mode.
+    mode_since: Moment,
+    /// Set once it has replicated from the leader, to the number of replicas that it then had of its own.
+    downstream: Option<usize>,
 }
 
 /// The standing and the last report of each member.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Succession {
     servers: Vec<Server>,
-    /// None until a leader has been chosen, and when neither it nor a replica of it is a member any more.
-    acknowledged: Option<Acknowledged>,
+    /// The leader's last report as a primary. None until one has been chosen, and when neither it nor a replica of it is a
+    /// member any more.
+    acknowledged: Option<Report>,
+    /// Servers that were primaries in their first response, and so may have been all along. The next decision takes them.
+    overlooked: Set,
     /// The primary that all other members follow, and the time since which they have.
     agreed: Option<(Member, Moment)>,
     listing: Listing,
     started: Moment,
+    /// The time at which the previous process saved the standings, until this one has chosen a leader. Zero if it is long ago.
+    saved_at: Option<Moment>,
     pub(super) omitted: Option<Rule>,
 }
 
@@ -93,9 +104,11 @@ impl Succession {
         let mut new = Self {
             servers: Vec::new(),
             acknowledged: None,
+            overlooked: Set::new(),
             agreed: None,
             listing: Listing::Open,
             started: now,
+            saved_at: None,
             omitted: None,
         };
         new.change_members(&vec![None; usize::from(members)]);
@@ -132,6 +145,7 @@ impl Succession {
             }
         }
         self.agreed = None;
+        self.overlooked = Set::new();
         if self.listing == Listing::One && before.len() > 1 {
             self.listing = Listing::OneName;
         }
@@ -164,40 +178,51 @@ impl Succession {
             self.lose(member, report.facts.mode);
             return false;
         }
-        if report.shows_restart_after(self.report(member)) {
+        if report.shows_restart_after(self.report(member), self.started) {
             self.lose(member, Mode::Down);
         }
-        // It may have been the primary all along, so the leader was chosen without all the evidence.
-        let was_overlooked = self.standing(member) == Standing::Unheard
+        let before = self.report(member);
+        let is_first = !before.is_heard() && before.facts.mode == Mode::Silent;
+        if is_first
             && report.is_primary()
-            && !report.has_started_since(self.started);
-        if was_overlooked && let Some(leader) = self.responding_leader() {
-            self.servers[leader.index()].standing = Standing::Newcomer;
-            self.acknowledged = None;
+            && matches!(self.standing(member), Standing::Unheard | Standing::Follower)
+        {
+            self.overlooked.insert(member);
         }
-        let follows_bystander = matches!(report.facts.mode, Mode::Replica(Some(source)) if matches!(self.standing(source), Standing::Excluded(_)));
+        let source = match report.facts.mode {
+            Mode::Replica(Some(source)) => Some(self.standing(source)),
+            _ => None,
+        };
         let server = &mut self.servers[member.index()];
         let is_new_primary = report.is_primary() && !server.report.is_primary();
-        if is_new_primary {
-            server.primary_since = report.received_at;
+        if report.facts.mode != server.report.facts.mode {
+            server.mode_since = report.received_at;
         }
-        server.standing =
-            (server.standing).after(server.report.facts.mode, &report, self.acknowledged.as_ref());
+        server.standing = (server.standing).after(&server.report, &report, self.acknowledged.as_ref());
         // Its position says nothing about the leader's writes, so promoting it must not count as a failover.
-        if follows_bystander && server.standing == Standing::Follower {
+        if matches!(source, Some(Standing::Excluded(_))) && server.standing == Standing::Follower {
             server.standing = Standing::Excluded(Exclusion::Started);
         }
+        if source.is_some_and(Standing::is_last_leader) {
+            server.downstream = Some(report.facts.replicas);
+        } else if report.is_primary() && !server.standing.is_promoted() {
+            server.downstream = None;
+        }
+        // A server that is too busy for the probe repeats its role without a position, and one that was just fenced has no more writes.
         if let Some(acknowledged) = &mut self.acknowledged
             && server.standing == Standing::Leader
-            && report.cluster_id == acknowledged.report.cluster_id
+            && report.cluster_id == acknowledged.cluster_id
+            && report.position.is_some()
+            && (acknowledged.facts.is_fenced || !report.facts.is_fenced)
         {
-            acknowledged.advance(&report);
+            acknowledged.clone_from(&report);
         }
         server.report = report;
         self.agreed = match (self.followed_by_all(), self.agreed) {
             (Some(primary), Some((agreed, since))) if primary == agreed => Some((primary, since)),
             (primary, _) => primary.map(|primary| (primary, said.received_at)),
         };
+        self.assert_invariants();
         is_new_primary
     }
 
@@ -209,15 +234,6 @@ impl Succession {
     }
 
     fn lose(&mut self, member: Member, mode: Mode) {
-        let server = &self.servers[member.index()];
-        // A crash must not decide whose writes are lost.
-        if server.standing == Standing::Promoted
-            && server.report.is_database
-            && let Some(leader) = self.responding_leader()
-            && !self.servers[leader.index()].report.contains(&server.report)
-        {
-            self.dispute(&[leader, member].into_iter().collect());
-        }
         let server = &mut self.servers[member.index()];
         if mode == Mode::Down {
             server.standing = server.standing.after_stop();
@@ -235,6 +251,10 @@ impl Succession {
         }
     }
 
+    pub(super) fn exclude(&mut self, member: Member, why: Exclusion) {
+        self.servers[member.index()].standing = Standing::Excluded(why);
+    }
+
     /// Records that a member gets the writes, whichever rule has chosen it.
     pub(super) fn follow(&mut self, member: Member) {
         let standing = self.standing(member);
@@ -243,16 +263,19 @@ impl Succession {
             return;
         }
         for server in &mut self.servers {
+            server.downstream = server.downstream.filter(|_| standing.is_last_leader());
             server.standing = match server.standing {
                 Standing::Leader | Standing::Interrupted if standing.is_promoted() => Standing::Replaced,
                 Standing::Leader | Standing::Interrupted | Standing::Disputed => Standing::Newcomer,
                 other => other,
             };
         }
+        self.saved_at = None;
         let leader = &mut self.servers[member.index()];
         leader.standing = Standing::Leader;
         // A registry can name a member before that has reported its new role.
-        self.acknowledged = (leader.report.is_primary()).then(|| Acknowledged::new(&leader.report));
+        self.acknowledged = (leader.report.is_primary()).then(|| leader.report.clone());
+        self.assert_invariants();
     }
 
     /// Gives up whatever stands against these claimants. If there are several, the evidence has to decide between them.
@@ -270,6 +293,24 @@ impl Succession {
         }
     }
 
+    fn assert_invariants(&self) {
+        let leaders = || self.all().filter(|(_, server)| server.standing.is_last_leader());
+        debug_assert!(leaders().count() <= 1, "two servers are the last leader");
+        debug_assert!(
+            self.acknowledged.as_ref().is_none_or(Report::is_primary),
+            "only a primary acknowledges writes"
+        );
+        debug_assert!(
+            self.agreed
+                .is_none_or(|(primary, _)| self.followed_by_all() == Some(primary)),
+            "an agreement has outlasted its reports"
+        );
+        debug_assert!(
+            (self.all()).all(|(_, server)| server.standing != Standing::Unheard || !server.report.is_heard()),
+            "a server that has responded is still unheard"
+        );
+    }
+
     fn all(&self) -> impl Iterator<Item = (Member, &Server)> + Clone {
         (self.servers.iter().enumerate()).map(|(place, server)| (Member(place as u16), server))
     }
@@ -278,7 +319,7 @@ impl Succession {
         &self.servers[member.index()].report
     }
 
-    fn last_leader(&self) -> Option<Member> {
+    pub(super) fn last_leader(&self) -> Option<Member> {
         let (leader, _) = self.all().find(|(_, server)| server.standing.is_last_leader())?;
         Some(leader)
     }
@@ -298,7 +339,7 @@ impl Succession {
 
 /// The decision.
 impl Succession {
-    fn applies(&self, rule: Rule) -> bool {
+    pub(super) fn applies(&self, rule: Rule) -> bool {
         self.omitted != Some(rule)
     }
 
@@ -318,11 +359,18 @@ impl Succession {
         {
             return Some(primary);
         }
-        let is_alone = self.listing == Listing::One;
+        // A list that is generated can lack the leader for a moment.
+        let is_alone = |server: &Server| {
+            self.listing == Listing::One
+                && !matches!(
+                    server.standing,
+                    Standing::Excluded(Exclusion::Replaced | Exclusion::Promoted)
+                )
+        };
         let (member, _) = self.all().find(|(_, server)| {
             server.report.is_primary()
                 && is_fresh(&server.report, known_since)
-                && (is_alone || self.is_upgraded(server))
+                && (is_alone(server) || self.is_upgraded(server))
         })?;
         Some(member)
     }
@@ -330,7 +378,7 @@ impl Succession {
     /// True if the leader has come back with a new cluster ID, and its position has gone on from where it was. That is what
     /// `pg_upgrade` does, whereas a server that has lost its data starts from the beginning.
     fn is_upgraded(&self, server: &Server) -> bool {
-        let Some(Acknowledged { report: before, .. }) = &self.acknowledged else {
+        let Some(before) = &self.acknowledged else {
             return false;
         };
         let report = &server.report;
@@ -346,7 +394,7 @@ impl Succession {
     pub(super) fn is_overtaken(&self, member: Member, has_epoch: bool) -> bool {
         let server = &self.servers[member.index()];
         let is_unconfirmed = |(other, rival): (Member, &Server)| {
-            other != member && rival.report.is_primary() && server.report.asked_at <= rival.primary_since
+            other != member && rival.report.is_primary() && server.report.asked_at <= rival.mode_since
         };
         server.report.facts.mode == Mode::Down
             || (!has_epoch && server.standing == Standing::Leader && self.all().any(is_unconfirmed))
@@ -360,6 +408,7 @@ impl Succession {
         (on_conflict, incumbent): (OnConflict, Option<Member>),
         now: Moment,
     ) -> Verdict {
+        self.reconsider(claimants);
         if let Some(primary) = self.undisputed(Moment::ZERO, now)
             && claimants.contains(primary)
         {
@@ -367,13 +416,15 @@ impl Succession {
         }
         let responding: Set = claimants
             .iter()
-            .filter(|member| self.report(*member).is_primary())
+            .filter(|member| self.report(*member).is_primary() && !self.gives_way(*member))
             .collect();
         let leader = (self.last_leader())
             .filter(|leader| claimants.contains(*leader) && !self.is_behind_replica(*leader));
         let verdict = match leader {
             Some(leader)
-                if self.report(leader).facts.mode != Mode::Down && self.applies(Rule::LeaderStays) =>
+                if self.report(leader).facts.mode != Mode::Down
+                    && !self.gives_way(leader)
+                    && self.applies(Rule::LeaderStays) =>
             {
                 self.beside_leader(leader, &responding, on_conflict)
             }
@@ -382,6 +433,9 @@ impl Succession {
                 incumbent.filter(|_| on_conflict == OnConflict::KeepCurrent),
             ),
         };
+        if let Verdict::Member(chosen) | Verdict::Pending(chosen) = verdict {
+            debug_assert!(claimants.contains(chosen), "the choice does not claim to lead");
+        }
         match (verdict, leader) {
             _ if on_conflict == OnConflict::RejectWrites && responding.len() > 1 => Verdict::Conflict,
             // One failed connection does not end a claim. The caller holds the writes until the leader responds again.
@@ -390,48 +444,108 @@ impl Succession {
         }
     }
 
+    /// True for a leader that has been fenced since it took writes, or has come back without some of its data. It stays only if it has
+    /// no successor, because applications can override the fence, and Redis may forget its position without losing anything.
+    fn gives_way(&self, member: Member) -> bool {
+        let (standing, report) = (self.standing(member), self.report(member));
+        let before = (self.acknowledged.as_ref()).filter(|_| standing.is_last_leader());
+        before.is_some_and(|before| {
+            (report.facts.is_fenced && !before.facts.is_fenced)
+                || (standing == Standing::Interrupted && report.lacks_writes_of(before))
+        })
+    }
+
+    /// Lets the evidence decide again if the leader was chosen, or remembered, without knowledge of another primary.
+    fn reconsider(&mut self, claimants: &Set) {
+        let overlooked = std::mem::take(&mut self.overlooked);
+        // A remembered leader that has kept running would have kept the writes before the proxy's eyes too.
+        let has_kept_running = |leader: &Member| {
+            (self.saved_at).is_some_and(|at| at > Moment::ZERO && !self.report(*leader).has_started_since(at))
+        };
+        let Some(leader) = self
+            .responding_leader()
+            .filter(|leader| !has_kept_running(leader))
+        else {
+            return;
+        };
+        for member in overlooked.iter().filter(|member| claimants.contains(*member)) {
+            self.servers[member.index()].standing = Standing::Newcomer;
+            self.servers[leader.index()].standing = Standing::Newcomer;
+            self.acknowledged = None;
+        }
+    }
+
     fn beside_leader(&mut self, leader: Member, primaries: &Set, on_conflict: OnConflict) -> Verdict {
-        let mut successors = Set::default();
+        let keeps_current = on_conflict == OnConflict::KeepCurrent;
         let mut verdict = Verdict::Member(leader);
         for member in primaries.iter().filter(|member| *member != leader) {
+            if !keeps_current && self.has_taken_the_replicas(member) {
+                return Verdict::Member(member);
+            }
             let (server, leading) = (&self.servers[member.index()], self.report(leader));
+            let is_database = server.report.is_database;
             // Until the leader has been probed again, this may be an ordinary switchover.
-            let is_confirmed = leading.is_primary() && server.primary_since < leading.asked_at;
-            let standing = match server.standing {
-                Standing::Promoted if server.report.has_later_epoch_than(leading) => {
-                    successors.insert(member);
-                    continue;
+            let is_confirmed = leading.is_primary() && server.mode_since < leading.asked_at;
+            let standing = match is_confirmed {
+                true => {
+                    (server.standing).beside_leader(is_database, keeps_current || self.is_left_behind(member))
                 }
-                Standing::Promoted if on_conflict != OnConflict::KeepCurrent => {
-                    if is_confirmed {
-                        verdict = Verdict::Conflict;
-                    } else if verdict != Verdict::Conflict {
-                        verdict = Verdict::Pending(member);
-                    }
-                    continue;
-                }
-                _ if !is_confirmed => continue,
-                Standing::Promoted => Standing::Excluded(Exclusion::Promoted),
-                other => other.beside_leader(server.report.is_database),
+                false => server.standing,
             };
             self.servers[member.index()].standing = standing;
+            // People promote databases for many reasons, but a member of another service is promoted by that service's election.
+            if standing == Standing::Promoted
+                && !is_database
+                && !keeps_current
+                && verdict != Verdict::Conflict
+            {
+                verdict = match is_confirmed {
+                    true => Verdict::Conflict,
+                    false => Verdict::Pending(member),
+                };
+            }
         }
-        if successors.is_empty() {
-            return verdict;
-        }
-        self.by_evidence(&successors, None)
+        verdict
+    }
+
+    /// True if the leader has writes that a promoted server will never get.
+    fn is_left_behind(&self, member: Member) -> bool {
+        let report = self.report(member);
+        // What an interrupted leader has is known again only once it gets the writes.
+        (self.acknowledged.as_ref())
+            .filter(|_| self.all().any(|(_, server)| server.standing == Standing::Leader))
+            .is_some_and(|leader| match report.is_database {
+                true => leader.position.is_none() || report.lacks_writes_of(leader),
+                // On shared storage, an older report has a lower position too.
+                false => leader.received_at <= report.asked_at && report.lacks_writes_of(leader),
+            })
+    }
+
+    /// True if all other replicas of the leader follow this promoted one. Those that it fed before its promotion have not moved,
+    /// and only a later probe shows that it has not been replaced by another process meanwhile.
+    fn has_taken_the_replicas(&self, member: Member) -> bool {
+        let server = &self.servers[member.index()];
+        let mut replicas =
+            (self.all()).filter(|(other, replica)| *other != member && replica.downstream.is_some());
+        server.standing.is_promoted()
+            && replicas.clone().count() > server.downstream.unwrap_or(0)
+            && replicas.all(|(_, replica)| {
+                replica.report.facts.mode == Mode::Replica(Some(member))
+                    && replica.mode_since < server.report.asked_at
+            })
     }
 
     fn without_leader(&mut self, primaries: &Set, incumbent: Option<Member>) -> Verdict {
-        let candidates: Set = primaries
-            .iter()
-            .filter(|member| self.may_succeed(*member))
-            .collect();
+        let those =
+            |fits: &dyn Fn(Member) -> bool| primaries.iter().filter(|member| fits(*member)).collect::<Set>();
+        let has_promoted = (primaries.iter()).any(|member| self.standing(member) == Standing::Promoted);
+        let mut candidates = those(&|member| self.is_handed_over_to(member));
+        // A follower of a service that names no source seems to follow every primary.
+        if candidates.len() != 1 {
+            candidates = those(&|member| self.may_succeed(member, has_promoted));
+        }
         let is_rival_away = (self.all())
             .any(|(member, server)| server.standing == Standing::Disputed && !primaries.contains(member));
-        let has_promoted = candidates
-            .iter()
-            .any(|member| self.standing(member).is_promoted());
         // A server that an operator has stopped looks just like one that has crashed with the data that is needed.
         if is_rival_away && !has_promoted && !candidates.is_empty() {
             return Verdict::Conflict;
@@ -439,21 +553,24 @@ impl Succession {
         self.by_evidence(&candidates, incumbent)
     }
 
-    fn may_succeed(&self, member: Member) -> bool {
+    /// True if the last leader has become a replica of this primary.
+    fn is_handed_over_to(&self, member: Member) -> bool {
         let report = self.report(member);
-        let is_handed_over = self.last_leader().is_some_and(|leader| {
-            self.report(leader).follows(member, report) && !self.report(leader).is_ahead_of(report)
-        });
+        (self.last_leader().map(|leader| self.report(leader)))
+            .is_some_and(|leader| leader.follows(member, report) && !leader.is_ahead_of(report))
+    }
+
+    /// `has_promoted` says that somebody has promoted a replica, which then comes before any server that has merely started.
+    fn may_succeed(&self, member: Member, has_promoted: bool) -> bool {
+        let report = self.report(member);
         match self.standing(member) {
-            _ if is_handed_over || !self.applies(Rule::NoLoss) => true,
-            Standing::Promoted
-            | Standing::PromotedLate
-            | Standing::Disputed
-            | Standing::Leader
-            | Standing::Interrupted => true,
-            Standing::Excluded(_) => false,
+            _ if !self.applies(Rule::NoLoss) => true,
+            Standing::Promoted | Standing::Disputed => true,
+            Standing::Excluded(_) => self.has_taken_the_replicas(member),
+            _ if has_promoted => false,
+            Standing::Leader | Standing::Interrupted => true,
             Standing::Unheard | Standing::Newcomer | Standing::Follower | Standing::Replaced => {
-                (self.acknowledged.as_ref()).is_none_or(|acknowledged| !acknowledged.is_missing_from(report))
+                (self.acknowledged.as_ref()).is_none_or(|leader| !report.lacks_writes_of(leader))
             }
         }
     }
@@ -462,7 +579,9 @@ impl Succession {
         let wins = |member: &Member| {
             let mut others = candidates.iter().filter(|other| other != member);
             others.all(|other| {
-                self.speaks_for(*member, other)
+                // A conflict must not end merely because the evidence for the other side has gone out of sight.
+                (self.standing(other) != Standing::Disputed || self.has_replica(*member))
+                    && self.speaks_for(*member, other)
                     && !self.speaks_for(other, *member)
                     && !self.has_replica(other)
             })
@@ -492,7 +611,7 @@ impl Succession {
         let has_gone_on_from_it = own.descends_from(theirs) && !theirs.contains(own);
         let has_stayed_up = own.contains(theirs) && theirs.is_younger_than(own);
         // A restored copy has a later timeline too, and a new server can be given replicas. But both lack the primary's writes,
-        // and usually start after it.
+        // and usually start after it. A drill has a later timeline as well, but its primary has no reason to restart.
         let is_as_far = !own.is_short_of(theirs);
         let is_as_old = !own.is_younger_than(theirs);
         let has_later_epoch = own.has_later_epoch_than(theirs);
@@ -501,7 +620,7 @@ impl Succession {
         let may_be_original = is_as_old && (is_as_far || own.cluster_id == theirs.cluster_id);
         has_gone_on_from_it
             || has_stayed_up
-            || (has_later_epoch && is_as_far && is_as_old)
+            || (has_later_epoch && is_as_far && (!own.is_database || theirs.is_younger_than(own)))
             || (self.has_replica(member) && (may_be_successor || may_be_original))
     }
 
@@ -510,16 +629,19 @@ impl Succession {
             .any(|(_, server)| server.report.facts.mode == Mode::Replica(Some(member)))
     }
 
-    /// A replica with more data gives away a former primary. It cannot stop a leader that has kept running.
+    /// A replica with more data gives away a former primary. It cannot stop a leader that has kept running, or a replica that
+    /// somebody has promoted.
     fn is_behind_replica(&self, member: Member) -> bool {
-        self.standing(member) != Standing::Leader && self.report(member).facts.is_behind_replica
+        !matches!(self.standing(member), Standing::Leader | Standing::Promoted)
+            && self.report(member).facts.is_behind_replica
     }
 
     /// True for a writable server that must not get reads either, because it may have any data.
     pub(super) fn is_shut_out(&self, member: Member) -> bool {
         let report = self.report(member);
         let is_bystander = match self.standing(member) {
-            Standing::Leader | Standing::Interrupted | Standing::Promoted | Standing::Disputed => false,
+            Standing::Leader | Standing::Interrupted | Standing::Disputed => false,
+            Standing::Promoted => report.is_database && self.responding_leader().is_some(),
             Standing::Excluded(_) => true,
             _ => self.acknowledged.is_some(),
         };

@@ -36,6 +36,10 @@ pub struct Origin {
 
 /// What the probe of a database shows beyond an [`Observation`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "facts that are independent of each other"
+)]
 pub struct DatabaseFacts {
     /// What the server is doing.
     pub mode: Mode,
@@ -51,8 +55,16 @@ pub struct DatabaseFacts {
     pub origin: Option<Origin>,
     /// True for a primary that lacks data which a replica has.
     pub is_behind_replica: bool,
+    /// True for a primary whose transactions are read-only by default, which is how operators fence PostgreSQL.
+    pub is_fenced: bool,
+    /// True for a server that is known to have no source of replication configured.
+    pub has_no_source: bool,
+    /// The number of servers that replicate directly from this one.
+    pub replicas: usize,
     /// True if the server claims to lead only while it holds the lock of its manager.
     pub is_managed: bool,
+    /// True if its manager's agent has just said that it holds the lock, and when it last renewed that.
+    pub confirms_lock: bool,
 }
 
 /// The last response of a server.
@@ -100,12 +112,18 @@ impl Report {
         })
     }
 
-    /// A service that tells no uptime gives a restart away only by having lost data.
-    pub(super) fn shows_restart_after(&self, before: &Self) -> bool {
-        if self.is_database {
+    /// False until the server has responded to this process. Any data is then what an earlier process has remembered.
+    pub(super) fn is_heard(&self) -> bool {
+        self.asked_at > Moment::ZERO
+    }
+
+    /// Where the process of the earlier report is unknown, only lost data or a start after `watched_since` gives a restart away.
+    pub(super) fn shows_restart_after(&self, before: &Self, watched_since: Moment) -> bool {
+        if self.is_database && before.is_heard() {
             return self.facts.has_restarted;
         }
-        (before.position.as_ref()).is_some_and(|position| self.lacks(before.history, position))
+        self.has_started_since(watched_since)
+            || (before.position.as_ref()).is_some_and(|position| self.lacks(before.history, position))
     }
 
     pub(super) fn is_primary(&self) -> bool {
@@ -140,6 +158,26 @@ impl Report {
             _ => self.position.as_ref(),
         };
         reached.is_some_and(|reached| !reached.covers(position))
+    }
+
+    /// True if the server is known to lack something that a leader had at the time of its report.
+    pub(super) fn lacks_writes_of(&self, leader: &Self) -> bool {
+        match &leader.position {
+            // MySQL without GTIDs has no position, so only the leader's own storage is known to have its writes.
+            None => leader.facts.storage_id != self.facts.storage_id,
+            // Redis does not count its writes until it has had a replica.
+            Some(Position::U64(0)) => {
+                leader.facts.has_keys == Some(true) && self.facts.has_keys == Some(false)
+            }
+            Some(position) => {
+                // Positions of different histories do not compare, as after a restart that has reset the offset of Redis.
+                let parent = self.facts.origin.as_ref().and_then(|origin| origin.history);
+                let is_unrelated = parent.is_some() && ![parent, self.history].contains(&leader.history);
+                let has_written =
+                    (leader.facts.origin.as_ref()).is_none_or(|origin| !origin.position.covers(position));
+                self.lacks(leader.history, position) || (is_unrelated && has_written)
+            }
+        }
     }
 
     /// True if this primary had replicated everything that the other has, before it became a primary itself.

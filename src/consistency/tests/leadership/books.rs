@@ -48,7 +48,7 @@ impl Books {
         }
     }
 
-    /// An operator has accepted that everything known is over: these epochs.
+    /// An operator or the manager has decided that everything known is over: these epochs.
     pub fn accept(&mut self, known: &[Epoch]) {
         self.over = known.to_vec();
         self.heard.clear();

@@ -134,7 +134,12 @@ impl Sim {
         let here = &mut self.proxies[p];
         let now = here.at(self.now);
         here.books.hear(&event, since);
+        let (remembered, is_order) = (here.state.highest().to_vec(), event == GroupEvent::AcceptEpoch);
         let effects = here.state.step(&settings.group, event, now);
+        if !is_order && effects.iter().any(|effect| matches!(effect, Effect::Accepted(_))) {
+            here.books.accept(&remembered);
+            self.stats.accepted += 1;
+        }
         let view = here.state.view();
         let news = view != here.view;
         here.view = view;
@@ -213,11 +218,13 @@ impl Sim {
                 }
             }
             Effect::LeaderChanged(_) => self.stats.changes += 1,
-            Effect::Fenced(why) => {
+            Effect::Fenced(why) | Effect::Accepted(why) => {
                 let went_back = self.upstream.went_back;
-                self.must(went_back, "a group is fenced only if it went back", || {
-                    why.to_string()
-                });
+                self.must(
+                    went_back,
+                    "a lower epoch is refused or accepted only if the group went back",
+                    || why.to_string(),
+                );
             }
             _ => {}
         }

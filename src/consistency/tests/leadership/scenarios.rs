@@ -14,7 +14,7 @@ use bellwether_consistency::group::{ConsistencyLevel, GroupPhase, Member};
 use bellwether_core::Prng;
 
 use crate::judge::{history, judge};
-use crate::nemesis::{isolate, mend, operate};
+use crate::nemesis::{isolate, mend};
 use crate::settings::{Kind, Rule, Settings};
 use crate::sim::{Op, Sim};
 
@@ -185,7 +185,7 @@ fn leadership_06_a_proxy_that_slept_through_a_failover_looks_before_it_writes() 
 }
 
 #[test]
-fn leadership_09_a_key_that_is_stolen_back_fences_the_group_until_somebody_accepts_it() {
+fn leadership_09_a_key_that_is_stolen_back_is_followed_and_tokens_reveal_the_lost_writes() {
     let mut lost = 0;
     for seed in 0..10 {
         let mut sim = world(Kind::Async { registry: true }, seed, |settings| {
@@ -200,12 +200,9 @@ fn leadership_09_a_key_that_is_stolen_back_fences_the_group_until_somebody_accep
         sim.resume(old);
         pass(&mut sim, 5);
         assert!(sim.upstream.went_back, "seed {seed}");
-        assert_eq!(sim.proxies[0].view.phase, GroupPhase::Fenced, "seed {seed}");
         let written = sim.stats.done;
-        pass(&mut sim, 5);
-        assert_eq!(sim.stats.done, written, "nothing is written");
-        operate(&mut sim);
-        pass(&mut sim, 10);
+        pass(&mut sim, 15);
+        assert!(sim.stats.accepted > 0, "seed {seed}");
         assert_eq!(believed(&sim, 0), Some(old), "seed {seed}");
         assert!(sim.stats.done > written);
         lost += loss::against_log(&history(&sim, |_| true)).len();

@@ -486,7 +486,7 @@ impl Sim {
             token.issued = wall;
             session.token = Some(seal(&token.body(GROUP), [0; MAC]));
             op.operation.notes.after.clone_from(&session.token);
-            op.written = Some(seen).filter(|_| writes);
+            op.written = writes.then_some(seen);
         }
         // What it did before it was told of a loss is another session's.
         session.resets += u64::from(lost);

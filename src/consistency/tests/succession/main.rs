@@ -1,12 +1,13 @@
 //! An exhaustive check of who gets the writes, with the `stateright` model checker and the `GroupState` that ships.
 //!
 //! Three servers go through every sequence of up to `BELLWETHER_DEPTH` events, in front of two proxies. The first has been
-//! watching all along, and the second can be restarted or cut off from a server. After each event the proxies probe the servers
+//! watching all along, and the second can be started anew, take over the first one's state, or be cut off from a server. After each event the proxies probe the servers
 //! until every time limit has run out, except that one event of a sequence may be followed by the next at once.
 
 #![allow(clippy::print_stdout, reason = "the size of the search is part of its result")]
 
 mod proxy;
+mod twins;
 mod world;
 
 use std::hash::{Hash, Hasher};
@@ -17,10 +18,11 @@ use bellwether_core::Moment;
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 
 use crate::proxy::Proxy;
-use crate::world::{Entry, Event, SERVERS, System, World};
+use crate::world::{Duty, Entry, Event, SERVERS, System, World};
 
 const NO_SILENT_LOSS: &str = "no silent loss";
 const BYSTANDERS: &str = "bystanders cannot stop writes";
+const FAILOVER_ENDS: &str = "a failover ends";
 const NO_COMMAND: &str = "a healthy cluster needs no command";
 const PROXIES_AGREE: &str = "two proxies agree";
 const SAFE_ADVICE: &str = "advice is safe";
@@ -50,6 +52,15 @@ enum Haste {
     Over,
 }
 
+/// Whether a server is a replica of the last leader, as far as any probe could have seen.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+enum Tie {
+    None,
+    Replica,
+    /// It was one, and has been pointed at another server since.
+    Moved,
+}
+
 /// What the checker knows, and no proxy does.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 struct Truth {
@@ -59,7 +70,14 @@ struct Truth {
     /// The acknowledged writes that nobody has chosen to give up.
     owed: Vec<Entry>,
     haste: Haste,
-    /// True if the second proxy has started, or has been cut off, at a time that the manual names as an exception.
+    /// The servers that were promoted beside a leader which went on to have writes that they lack.
+    left_behind: [bool; SERVERS],
+    ties: [Tie; SERVERS],
+    /// True once two servers have been promoted in the place of the last leader, which leaves the choice to the operator.
+    has_rivals: bool,
+    /// True if the last leader was a running primary at the last probe.
+    was_leader_up: bool,
+    /// True if the second proxy has started, or has been cut off, at a time for which `twins` shows that it cannot know better.
     is_second_misled: bool,
     broken: Option<&'static str>,
 }
@@ -109,7 +127,7 @@ impl Model for Cluster {
             Moment::ZERO.plus(Duration::from_secs(1000)),
         );
         let mut state = State {
-            watching: started(&world, self.control, now),
+            watching: started(&world, self.control, None, now),
             second: None,
             now,
             events: 0,
@@ -118,12 +136,17 @@ impl Model for Cluster {
                 owed: world.servers[0].log.clone(),
                 world,
                 haste: Haste::NotYet,
+                left_behind: [false; SERVERS],
+                ties: [Tie::None; SERVERS],
+                has_rivals: false,
+                was_leader_up: true,
                 is_second_misled: false,
                 broken: None,
             },
         };
         self.settle(&mut state, None);
         assert_eq!(state.watching.leader(state.now), Some(0));
+        self.judge_failover(&mut state.truth, Some(0));
         vec![state]
     }
 
@@ -140,7 +163,7 @@ impl Model for Cluster {
             // `pg_upgrade` takes longer than the time between two probes.
             events.retain(|event| !matches!(event, Event::Upgrade(_)));
         } else {
-            events.extend([Event::Write, Event::RestartProxy]);
+            events.extend([Event::Write, Event::StartProxy, Event::HandOver]);
             match state.second.as_ref().and_then(|proxy| proxy.unreachable) {
                 Some(_) => events.push(Event::Heal),
                 None => events.extend((0..SERVERS).map(Event::Partition)),
@@ -155,12 +178,28 @@ impl Model for Cluster {
         let leader = state.watching.leader(state.now);
         let (Action::Probed(event) | Action::Unseen(event)) = action;
         let truth = &mut state.truth;
-        truth.world.apply(event, truth.haste == Haste::Now);
+        truth.world.apply(event, truth.haste == Haste::Now, state.now);
         match event {
             Event::Write => truth.owed.push(truth.world.write(leader?)),
-            Event::RestartProxy => {
-                state.second = Some(started(&truth.world, self.control, state.now));
-                truth.is_second_misled = leader.is_none();
+            Event::StartProxy => {
+                state.second = Some(started(&truth.world, self.control, None, state.now));
+                // Beside a second primary, only a replica that names its source can show which one is the leader.
+                let world = &truth.world;
+                let has_rival = (0..SERVERS).any(|at| Some(at) != leader && world.responds_as_primary(at));
+                let is_followed = world.system != System::Http
+                    && (0..SERVERS).any(|at| leader.is_some() && world.source(at) == leader);
+                // Nor does anything show afterwards that a server has been promoted, rather than started.
+                let has_drill = (0..SERVERS).any(|at| Some(at) != leader && world.servers[at].is_promoted);
+                truth.is_second_misled = leader.is_none() || has_drill || (has_rival && !is_followed);
+            }
+            Event::HandOver => {
+                state.second = Some(started(
+                    &truth.world,
+                    self.control,
+                    Some(&state.watching),
+                    state.now,
+                ));
+                truth.is_second_misled = false;
             }
             Event::Partition(at) => {
                 state
@@ -178,7 +217,7 @@ impl Model for Cluster {
         let is_second_undecided =
             (state.second.as_ref()).is_some_and(|second| second.leader(state.now).is_none());
         truth.is_second_misled |=
-            !kept.contains(&Entry::Write(1)) && (event == Event::RestartProxy || is_second_undecided);
+            !kept.contains(&Entry::Write(1)) && (event == Event::StartProxy || is_second_undecided);
         if let Action::Unseen(_) = action {
             truth.haste = Haste::Now;
             return Some(state);
@@ -189,7 +228,7 @@ impl Model for Cluster {
             truth.haste = Haste::Over;
         }
         self.settle(&mut state, must_stay);
-        self.judge(&mut state, leader);
+        self.judge(&mut state, leader, before.truth.haste == Haste::Now);
         Some(state)
     }
 
@@ -200,6 +239,9 @@ impl Model for Cluster {
             }),
             Property::always(BYSTANDERS, |_, state: &State| {
                 state.truth.broken != Some(BYSTANDERS)
+            }),
+            Property::always(FAILOVER_ENDS, |_, state: &State| {
+                state.truth.broken != Some(FAILOVER_ENDS)
             }),
             Property::always(NO_COMMAND, |_, state: &State| {
                 state.truth.broken != Some(NO_COMMAND)
@@ -215,23 +257,28 @@ impl Model for Cluster {
 }
 
 /// A proxy that has just started. It waits for the first result from every database before it decides.
-fn started(world: &World, control: Option<Control>, now: Moment) -> Proxy {
+fn started(world: &World, control: Option<Control>, previous: Option<&Proxy>, now: Moment) -> Proxy {
     let mut proxy = Proxy::new(world.system, control, now);
+    if let Some(previous) = previous {
+        proxy.restore(previous, now);
+    }
     proxy.probe(world, &[0, 1, 2], now);
     proxy
 }
 
-/// True if an event concerns another server than the leader, and is not the promotion of a replica that has all its writes.
+/// True if an event concerns another server than the leader, and neither completes a failover nor is a service's own election.
 fn is_bystander(truth: &Truth, event: Event, leader: usize) -> bool {
     let Some(at) = event.server().filter(|at| *at != leader) else {
         return false;
     };
-    let server = &truth.world.servers[at];
-    // If the leader has lost data, a replica that is as far on may have the better copy.
-    let is_up_to_date = truth.owed.iter().all(|write| server.log.contains(write))
-        || (server.log.len() >= truth.world.servers[leader].log.len()
-            && !truth.world.servers[leader].log.contains(&Entry::Write(1)));
-    truth.world.system.has_manager() || !(server.is_promoted && is_up_to_date)
+    let world = &truth.world;
+    if world.system.has_manager() {
+        // Without its manager, a leader is safe only while no other server could have taken over.
+        return world.is_manager_up;
+    }
+    let is_elected = world.system == System::Http && world.servers[at].is_promoted;
+    let is_failover = (0..SERVERS).any(|other| other != leader && world.has_taken_the_replica(other, leader));
+    !is_elected && !is_failover
 }
 
 impl Cluster {
@@ -276,10 +323,12 @@ impl Cluster {
     fn judge_move(&self, truth: &mut Truth, to: usize) {
         let (world, from) = (&truth.world, truth.last_leader);
         let is_chosen = if world.system.has_manager() {
-            world.named.0 == to
+            world.named.0 == to || world.agreed() == Some(to)
         } else {
-            let is_failover = world.servers[to].is_promoted && !world.responds_as_primary(from);
-            is_failover || world.agreed() == Some(to) || world.source(from) == Some(to)
+            // A leader that has come back since the last probe has lost a race, as in `twins`.
+            let is_gone = !truth.was_leader_up || !world.responds_as_primary(from);
+            let is_failover = world.servers[to].is_promoted && !truth.left_behind[to] && is_gone;
+            is_failover || world.has_taken_the_replica(to, from) || world.source(from) == Some(to)
         };
         let log = world.servers[to].log.clone();
         let has_all = truth.owed.iter().all(|write| log.contains(write));
@@ -288,10 +337,13 @@ impl Cluster {
             truth.owed.retain(|write| log.contains(write));
         }
         truth.last_leader = to;
+        truth.left_behind[to] = false;
+        truth.has_rivals = false;
+        truth.ties = [Tie::None; SERVERS];
     }
 
     /// Checks the properties that hold once the probes have settled.
-    fn judge(&self, state: &mut State, leader_before: Option<usize>) {
+    fn judge(&self, state: &mut State, leader_before: Option<usize>, was_hasty: bool) {
         let truth = &mut state.truth;
         let leader = state.watching.leader(state.now);
         let is_cut_off = state
@@ -307,8 +359,14 @@ impl Cluster {
             );
             truth.is_second_misled &= is_cut_off;
         }
+        self.judge_failover(truth, leader);
+        // A proxy cannot tell an unreachable leader from a lost one, nor see the reason for a change at a server that it cannot reach.
+        let unreachable = state.second.as_ref().and_then(|proxy| proxy.unreachable);
         truth.is_second_misled |=
-            is_cut_off && (leader != leader_before || second.is_some_and(|second| Some(second) != leader));
+            is_cut_off && (leader != leader_before || unreachable == Some(truth.last_leader));
+        // Two proxies can see two events in opposite orders.
+        truth.is_second_misled |= was_hasty && (leader != leader_before || leader.is_none());
+        truth.was_leader_up = truth.world.responds_as_primary(truth.last_leader);
         let disagree = leader.zip(second).is_some_and(|(first, second)| first != second);
         self.require(truth, PROXIES_AGREE, !disagree || truth.is_second_misled);
         if let Some(leader) = leader {
@@ -318,6 +376,63 @@ impl Cluster {
             let loses = (state.watching.to_rebuild().into_iter())
                 .any(|at| truth.owed.iter().any(|write| only_there(at, write)));
             self.require(truth, SAFE_ADVICE, !loses);
+        }
+    }
+
+    fn judge_failover(&self, truth: &mut Truth, leader: Option<usize>) {
+        let world = &truth.world;
+        let has_leader = leader == Some(truth.last_leader) && world.responds_as_primary(truth.last_leader);
+        for (at, server) in world.servers.iter().enumerate() {
+            let lacks_writes = !server.log.starts_with(&world.servers[truth.last_leader].log);
+            truth.left_behind[at] =
+                server.is_promoted && (truth.left_behind[at] || (has_leader && lacks_writes));
+            truth.ties[at] = match (server.duty, truth.ties[at]) {
+                _ if server.cluster != world.servers[truth.last_leader].cluster => Tie::None,
+                _ if world.source(at) == Some(truth.last_leader) => Tie::Replica,
+                (Duty::ReplicaOf(source), Tie::Replica) if source != truth.last_leader => Tie::Moved,
+                (Duty::Primary, _) if !server.is_promoted => Tie::None,
+                (_, tie) => tie,
+            };
+        }
+        let is_rival = |at: &usize| *at != truth.last_leader && world.servers[*at].is_promoted;
+        truth.has_rivals |= (0..SERVERS).filter(is_rival).count() > 1;
+        // Only databases tell their source.
+        let has_moved_to = |at: usize| {
+            at != truth.last_leader
+                && world.system != System::Http
+                && truth.ties[at] == Tie::Replica
+                && truth.ties.contains(&Tie::Moved)
+                && world.has_taken_the_replica(at, truth.last_leader)
+        };
+        let successors: Vec<usize> = (0..SERVERS)
+            .filter(|at| match world.system.has_manager() {
+                // Sentinels that have lost their state may name any server, so a leader that still runs is not given up for that.
+                true => {
+                    world.manager_names() == Some(*at)
+                        && (world.named.1 > 1
+                            || world.system == System::Patroni
+                            || *at == truth.last_leader
+                            || !world.responds_as_primary(truth.last_leader))
+                }
+                false if has_moved_to(*at) => true,
+                false => {
+                    world.servers[*at].is_promoted
+                        && !truth.left_behind[*at]
+                        && truth.ties[*at] == Tie::Replica
+                        && !truth.has_rivals
+                        && !world.responds_as_primary(truth.last_leader)
+                }
+            })
+            .filter(|at| world.responds_as_primary(*at))
+            .collect();
+        // Making the leader a replica of some other server is a choice too.
+        let is_chosen = |at| {
+            world.system.has_manager() || world.source(truth.last_leader).is_none_or(|source| source == at)
+        };
+        if let [successor] = successors[..]
+            && is_chosen(successor)
+        {
+            self.require(truth, FAILOVER_ENDS, leader == Some(successor));
         }
     }
 
@@ -349,7 +464,7 @@ impl Cluster {
 }
 
 #[test]
-fn every_sequence_of_events_keeps_the_five_properties() {
+fn every_sequence_of_events_keeps_the_six_properties() {
     let depth = std::env::var("BELLWETHER_DEPTH").map_or(3, |depth| depth.parse().unwrap());
     let broken = System::ALL
         .into_iter()
@@ -363,6 +478,7 @@ fn each_property_breaks_without_its_rule() {
         (Control::Without(Rule::Agreement), System::Sentinel, NO_COMMAND),
         (Control::WithoutManager, System::Patroni, NO_SILENT_LOSS),
         (Control::Without(Rule::LeaderStays), System::Redis, BYSTANDERS),
+        (Control::Without(Rule::Manager), System::Patroni, FAILOVER_ENDS),
         (Control::Without(Rule::NoLoss), System::MariaDb, NO_SILENT_LOSS),
         (Control::Without(Rule::Evidence), System::Postgres, PROXIES_AGREE),
         (Control::WithoutManager, System::Patroni, SAFE_ADVICE),

@@ -40,6 +40,8 @@ impl Proxy {
         }
         let settings = GroupSettings {
             registry: system == System::Sentinel,
+            registry_has_lease: false,
+            registry_grace: GroupSettings::default().claim_ttl,
             answers_within: Some(GroupSettings::default().claim_ttl),
             takeover_delay: system.has_timelines().then_some(Duration::ZERO),
             ..GroupSettings::default()
@@ -52,6 +54,16 @@ impl Proxy {
             positions: [0; SERVERS],
             ahead: [None; SERVERS],
             unreachable: None,
+        }
+    }
+
+    /// Takes what the previous process has saved.
+    pub(crate) fn restore(&mut self, previous: &Self, now: Moment) {
+        self.step(GroupEvent::Restored(previous.state.to_save()), now);
+        for at in 0..SERVERS {
+            if let Some(known) = previous.state.remembered(member(at)) {
+                self.state.recall(member(at), known, now);
+            }
         }
     }
 
@@ -100,11 +112,23 @@ impl Proxy {
     }
 
     pub(crate) fn ask_sentinels(&mut self, world: &World, now: Moment) {
+        if !world.is_manager_up {
+            return self.step(GroupEvent::ProviderLost(ObservationSource::RedisLease), now);
+        }
         let (named, epoch) = world.named;
         let mut said = Observation::new(member(named), 0, ObservationSource::RedisLease, now);
         said.role = Role::Leader;
         said.epoch = Some(Epoch::new(EpochKind::Application, epoch));
         self.step(GroupEvent::Observed(said), now);
+    }
+
+    /// What probes would show of the servers that this proxy can reach.
+    pub(crate) fn look(&mut self, world: &World, now: Moment) -> Vec<(Observation, DatabaseFacts)> {
+        let hidden = self.unreachable;
+        (0..SERVERS)
+            .filter(|at| world.servers[*at].power == Power::Up && hidden != Some(*at))
+            .map(|at| self.report(world, at, now))
+            .collect()
     }
 
     fn has_valid_claim(&self, at: usize, now: Moment) -> bool {
@@ -142,8 +166,9 @@ impl Proxy {
         };
         let is_running_leader =
             self.state.standing(member(at)) == Standing::Leader && self.processes[at] == Some(server.process);
-        self.ahead[at] = (self.replica_ahead(world, at))
-            .filter(|_| is_primary && !is_running_leader && !system.has_manager());
+        self.ahead[at] = (is_primary && !is_running_leader && !system.has_manager())
+            .then(|| self.replica_ahead(world, at))
+            .flatten();
         let facts = DatabaseFacts {
             mode: match source {
                 _ if is_primary => Mode::Primary,
@@ -153,10 +178,7 @@ impl Proxy {
             has_restarted: self.processes[at]
                 .replace(server.process)
                 .is_some_and(|before| before != server.process),
-            // Only the order of the starts matters, and any two of them are well apart.
-            uptime: Some(
-                now.since(Moment::ZERO) + Duration::from_secs(60) * u32::from(u8::MAX - server.process),
-            ),
+            uptime: Some(now.since(server.start.0)),
             storage_id: None,
             has_keys: system.is_redis().then_some(!server.log.is_empty()),
             origin: origin.map(|(parent, reached)| Origin {
@@ -164,6 +186,10 @@ impl Proxy {
                 position: Position::U64(reached),
             }),
             is_behind_replica: self.ahead[at].is_some(),
+            confirms_lock: false,
+            is_fenced: false,
+            has_no_source: system == System::MariaDb && !matches!(server.duty, Duty::ReplicaOf(_)),
+            replicas: 0,
             is_managed: system == System::Patroni,
         };
         self.positions[at] = position(&server.log);
@@ -174,14 +200,23 @@ impl Proxy {
         let primary = &world.servers[at];
         (0..SERVERS).find(|&other| {
             let replica = &world.servers[other];
+            let is_foreign = (self.state.view().member(member(other))).is_some_and(|known| known.foreign);
+            if is_foreign || matches!(self.state.standing(member(other)), Standing::Excluded(_)) {
+                return false;
+            }
             if replica.power != Power::Up || self.unreachable == Some(other) {
                 return self.ahead[at] == Some(other);
             }
             let is_comparable = world.system == System::MariaDb || replica.history == primary.history;
             let has_later_timeline = world.system.has_timelines() && replica.history > primary.history;
-            matches!(replica.duty, Duty::ReplicaOf(_))
-                && replica.cluster == primary.cluster
-                && (has_later_timeline || (is_comparable && position(&replica.log) > position(&primary.log)))
+            let has_more = match replica.cluster == primary.cluster {
+                true if world.system.is_redis() && primary.log.is_empty() => !replica.log.is_empty(),
+                true => {
+                    has_later_timeline || (is_comparable && position(&replica.log) > position(&primary.log))
+                }
+                false => (0..SERVERS).all(|any| world.source(any) != Some(at)),
+            };
+            matches!(replica.duty, Duty::ReplicaOf(_)) && has_more
         })
     }
 
@@ -217,7 +252,10 @@ impl Hash for Proxy {
         let saved = self.state.to_save();
         let epochs = saved.epochs.iter().filter(|epoch| epoch.kind != EpochKind::Proxy);
         epochs.for_each(|epoch| epoch.hash(hasher));
-        (0..SERVERS).for_each(|at| self.state.standing(member(at)).hash(hasher));
+        for at in 0..SERVERS {
+            let known = self.state.remembered(member(at));
+            known.map(|known| (known.standing, known.downstream)).hash(hasher);
+        }
         let incumbent = self.state.view().incumbent.map(|leader| leader.member);
         (saved.cluster_id, self.state.phase(), incumbent).hash(hasher);
         (self.processes, self.positions, self.ahead, self.unreachable).hash(hasher);

@@ -2,6 +2,10 @@
 //!
 //! The effects on what a probe reports are those of the real servers, which the maintenance day in `tests/day` asserts.
 
+use std::hash::{Hash, Hasher};
+
+use bellwether_core::Moment;
+
 pub(crate) const SERVERS: usize = 3;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -67,6 +71,14 @@ pub(crate) fn position(log: &[Entry]) -> u64 {
         .sum()
 }
 
+/// The time at which a server has started. States count as equal whatever it is, because `process` has the order of the starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Start(pub(crate) Moment);
+
+impl Hash for Start {
+    fn hash<H: Hasher>(&self, _: &mut H) {}
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Server {
     pub(crate) power: Power,
@@ -79,6 +91,7 @@ pub(crate) struct Server {
     pub(crate) cluster: u8,
     /// The number of starts of any server up to its own last one.
     pub(crate) process: u8,
+    pub(crate) start: Start,
     /// True if somebody has promoted the running server from a replica.
     pub(crate) is_promoted: bool,
 }
@@ -105,10 +118,14 @@ pub(crate) enum Event {
     /// The manager promotes this replica.
     Failover(usize),
     LoseManagerState,
+    StopManager,
     /// The second proxy can no longer reach this server.
     Partition(usize),
     Heal,
-    RestartProxy,
+    /// The second proxy starts without any state.
+    StartProxy,
+    /// The second proxy starts with what the first one knows.
+    HandOver,
 }
 
 impl Event {
@@ -137,6 +154,11 @@ pub(crate) struct World {
     pub(crate) servers: [Server; SERVERS],
     /// The server that the manager names, and the epoch that Sentinels count.
     pub(crate) named: (usize, u64),
+    pub(crate) is_manager_up: bool,
+    /// The server that the last event has started.
+    just_started: Option<usize>,
+    /// The last event, if it was a promotion.
+    last_promotion: Option<Event>,
     last_history: u8,
     last_process: u8,
     last_write: u8,
@@ -159,12 +181,16 @@ impl World {
             origin: None,
             cluster: 1,
             process: at as u8,
+            start: Start(Moment::from_nanos(60_000_000_000 * at as u64)),
             is_promoted: false,
         };
         Self {
             system,
             servers: std::array::from_fn(server),
             named: (0, 1),
+            is_manager_up: true,
+            just_started: None,
+            last_promotion: None,
             last_history: 1,
             last_process: SERVERS as u8,
             last_write: 1,
@@ -192,7 +218,17 @@ impl World {
     pub(crate) fn agreed(&self) -> Option<usize> {
         let primary = (0..SERVERS).find(|at| self.responds_as_primary(*at))?;
         let is_followed = (0..SERVERS).all(|at| at == primary || self.source(at) == Some(primary));
-        (is_followed && (!self.system.has_manager() || self.named.0 == primary)).then_some(primary)
+        (is_followed && self.manager_names().is_none_or(|named| named == primary)).then_some(primary)
+    }
+
+    pub(crate) fn manager_names(&self) -> Option<usize> {
+        (self.system.has_manager() && self.is_manager_up).then_some(self.named.0)
+    }
+
+    /// True if the third server follows a promoted one instead of the leader.
+    pub(crate) fn has_taken_the_replica(&self, promoted: usize, leader: usize) -> bool {
+        self.servers[promoted].is_promoted
+            && (0..SERVERS).all(|at| at == promoted || at == leader || self.source(at) == Some(promoted))
     }
 
     pub(crate) fn possible_events(&self, events: &mut Vec<Event>) {
@@ -215,7 +251,7 @@ impl World {
                 }
                 (Power::Up, Duty::Primary) if self.system.has_timelines() => events.push(Event::Upgrade(at)),
                 (Power::Up, Duty::Primary) => events.push(Event::Demote(at)),
-                (Power::Up, Duty::ReplicaOf(_)) if self.system.has_manager() => {
+                (Power::Up, Duty::ReplicaOf(_)) if self.manager_names().is_some() => {
                     events.extend([Event::Promote(at), Event::Failover(at)]);
                 }
                 (Power::Up, _) => events.push(Event::Promote(at)),
@@ -228,8 +264,9 @@ impl World {
                 events.push(Event::Replicate(at));
             }
         }
-        if self.system == System::Sentinel && self.named.1 > 0 {
-            events.push(Event::LoseManagerState);
+        if self.system == System::Sentinel && self.is_manager_up {
+            events.push(Event::StopManager);
+            events.extend((self.named.1 > 0).then_some(Event::LoseManagerState));
         }
     }
 
@@ -241,9 +278,27 @@ impl World {
     }
 
     /// `is_hasty` says that no probe has followed the previous event.
-    pub(crate) fn apply(&mut self, event: Event, is_hasty: bool) {
+    pub(crate) fn apply(&mut self, event: Event, is_hasty: bool, now: Moment) {
         let before = self.servers.clone();
+        let unseen_start = self
+            .just_started
+            .take()
+            .filter(|_| is_hasty && !self.system.has_timelines());
         self.change(event);
+        if let Some(at) = self.just_started {
+            self.servers[at].start = Start(now);
+        }
+        // Without timelines, a start and a promotion between two probes look just like a server that has started writable.
+        if let Some(at) = unseen_start {
+            self.servers[at].is_promoted = false;
+        }
+        // With timelines, a promotion shows even after a restart that has come before the next probe.
+        let promotion = matches!(event, Event::Promote(_)).then_some(event);
+        let unseen = std::mem::replace(&mut self.last_promotion, promotion)
+            .filter(|_| is_hasty && self.system.has_timelines());
+        if let Event::Restart(at) = event {
+            self.servers[at].is_promoted = unseen == Some(Event::Promote(at));
+        }
         // HTTP tells no uptime, so a restart between two probes looks like a promotion, unless the position has gone back.
         for (server, before) in self.servers.iter_mut().zip(before) {
             let is_unnoticed =
@@ -296,12 +351,14 @@ impl World {
             }
             Event::Upgrade(at) => self.upgrade(at),
             Event::LoseManagerState => self.named.1 = 0,
-            Event::Write | Event::Partition(_) | Event::Heal | Event::RestartProxy => {}
+            Event::StopManager => self.is_manager_up = false,
+            Event::Write | Event::Partition(_) | Event::Heal | Event::StartProxy | Event::HandOver => {}
         }
     }
 
     fn start(&mut self, at: usize) {
         self.last_process += 1;
+        self.just_started = Some(at);
         let server = &mut self.servers[at];
         server.power = Power::Up;
         server.process = self.last_process;

@@ -51,6 +51,11 @@ impl Rejection {
         matches!(self, Self::Status(401 | 403) | Self::Grpc(7 | 16))
     }
 
+    /// True for 429 and `RESOURCE_EXHAUSTED`.
+    const fn throttles(self) -> bool {
+        matches!(self, Self::Status(429) | Self::Grpc(8))
+    }
+
     /// Words that can follow "responds with".
     pub(crate) fn words(self) -> String {
         match self {
@@ -206,7 +211,7 @@ struct Streak {
     compared_at: Moment,
 }
 
-/// The keys that a streak has denied access. A single one may have been revoked, whereas a wrong secret locks out all of them.
+/// The keys that a streak has refused. A single one may have been revoked or limited, whereas a wrong secret locks out all of them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum DeniedKeys {
     None,
@@ -302,13 +307,18 @@ impl ResponseSample {
             compared_at: Moment::ZERO,
         });
         streak.count = streak.count.saturating_add(1);
-        if let (Some(key), true) = (pattern.1, latest.denies_access()) {
+        if let (Some(key), true) = (pattern.1, latest.denies_access() || latest.throttles()) {
             streak.keys = streak.keys.with(key);
         }
         let is_long = now.since(streak.since) >= SERVES_NOTHING_FOR;
         let is_no_chance =
             surprise(streak.count, streak.count, streak.usual_share) >= -settings.improbable.ln();
-        let may_be_revoked = matches!(streak.keys, DeniedKeys::One(_));
+        let may_be_revoked = match streak.keys {
+            // The key may be in a cookie or a header of the application's own.
+            DeniedKeys::None => latest.denies_access(),
+            DeniedKeys::One(_) => true,
+            DeniedKeys::Several => false,
+        };
         if !is_long || !is_no_chance || may_be_revoked || now.since(streak.compared_at) < COMPARED_EVERY {
             return None;
         }

@@ -10,6 +10,8 @@ struct Cluster {
     endpoints: Vec<(ResponseSample, u32)>,
     now: Moment,
     rng: Prng,
+    /// The `Authorization` header of the request with this number.
+    key: fn(usize) -> Option<&'static [u8]>,
 }
 
 impl Cluster {
@@ -21,6 +23,7 @@ impl Cluster {
                 .collect(),
             now: Moment::ZERO,
             rng: Prng::new(1),
+            key: |_| None,
         }
     }
 
@@ -42,7 +45,10 @@ impl Cluster {
             self.now = self.now.plus(Duration::from_millis(50));
             let index = number % self.endpoints.len();
             let (path, status) = respond(index, &mut self.rng);
-            let (pattern, own) = (RequestPattern::of("GET", &path, false), &self.endpoints[index].0);
+            let (pattern, own) = (
+                RequestPattern::with_authorization("GET", &path, (self.key)(number)),
+                &self.endpoints[index].0,
+            );
             own.learn_name(pattern, "GET", &path);
             let rejection = (status != 200).then_some(Rejection::Status(status));
             if let Some(evidence) = own.record(
@@ -164,12 +170,25 @@ fn a_minority_that_serves_displaces_nobody() {
 }
 
 #[test]
-fn a_refusal_of_access_stands_unless_a_majority_serves() {
+fn a_refusal_of_access_stands_unless_a_majority_serves_and_it_has_met_several_keys() {
     for status in [401, 403] {
-        let is_found = |size, refusing| {
-            Cluster::serving(size)
+        let is_found_with = |key, size, refusing| {
+            let mut cluster = Cluster {
+                key,
+                ..Cluster::new(&vec![1; size])
+            };
+            assert!(cluster.run(20, |_, rng| (item(rng), 200)).is_none());
+            cluster
                 .run(60, |index, rng| (item(rng), status_if(index < refusing, status)))
                 .is_some()
+        };
+        assert!(!is_found_with(|_| None, 3, 1) && !is_found_with(|_| Some(b"one"), 3, 1));
+        let is_found = |size, refusing| {
+            is_found_with(
+                |number| Some(if number % 5 == 0 { b"one" } else { b"two" }),
+                size,
+                refusing,
+            )
         };
         assert_eq!(
             [is_found(2, 1), is_found(4, 2), is_found(3, 1)],

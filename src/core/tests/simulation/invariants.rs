@@ -40,8 +40,8 @@ pub struct Watched {
     under_way: Vec<(u64, Moment)>,
     judged: u32,
     tickets: u64,
-    /// False once calls differ in their traits. The breaker then also admits strangers, which look like probes from outside,
-    /// and whose results count however late they come.
+    /// False where probes cannot be followed from outside: those of an observing breaker look like other calls, and any good
+    /// response counts like one where only outages open the breaker.
     counts_probes: bool,
     /// Number of openings.
     pub openings: u64,
@@ -56,6 +56,10 @@ pub struct Held {
 }
 
 impl Held {
+    pub fn is_likely_to_fail(&self) -> bool {
+        self.permit.is_likely_to_fail()
+    }
+
     pub fn is_probe(&self) -> bool {
         self.ticket.is_some()
     }
@@ -65,6 +69,7 @@ impl Watched {
     pub fn new(settings: BreakerSettings, of: Option<usize>) -> Self {
         Self {
             breaker: Arc::new(Breaker::new(settings.window)),
+            counts_probes: settings.mode.enforces() && !settings.is_for_outages(),
             settings,
             of,
             state: BreakerState::Closed,
@@ -74,8 +79,7 @@ impl Watched {
             under_way: Vec::new(),
             judged: 0,
             tickets: 0,
-            counts_probes: true,
-            traits: Traits::none(),
+            traits: Traits::default(),
             openings: 0,
         }
     }
@@ -96,6 +100,8 @@ impl Watched {
     pub fn admit(&mut self, now: Moment, rng: &mut Prng, trace: &mut Trace) -> Result<Held, Duration> {
         let admission = self.breaker.admit(&self.settings, &|| self.traits, now, rng);
         self.changed(admission.change, now, trace);
+        let is_probe = admission.verdict.as_ref().is_ok_and(Permit::is_probe);
+        self.judged += self.forget_lasting(usize::from(is_probe), now);
         let permit = match admission.verdict {
             Ok(permit) => permit,
             Err(refused) => {
@@ -135,6 +141,20 @@ impl Watched {
         })
     }
 
+    /// Forgets the probes that the breaker no longer waits for, and returns their number. `new` ones are not recorded here yet.
+    fn forget_lasting(&mut self, new: usize, now: Moment) -> u32 {
+        let gone = self
+            .under_way
+            .len()
+            .saturating_sub(self.report(now).probes.saturating_sub(new));
+        for (_, silent) in self.under_way.drain(..gone).filter(|_| self.counts_probes) {
+            let lasted = now.plus(self.settings.probe_timeout).since(silent);
+            let least = TICK.min(self.settings.probe_timeout);
+            assert!(lasted >= least, "only a slow probe ceases to count: {lasted:?}");
+        }
+        gone as u32
+    }
+
     /// True if a request must be admitted as a probe now.
     pub fn is_due(&self, now: Moment) -> bool {
         let taken = self.heard_of(now);
@@ -156,13 +176,13 @@ impl Watched {
 
     /// Reports a result.
     pub fn record(&mut self, held: Held, outcome: AttemptOutcome, now: Moment, trace: &mut Trace) {
-        let late = held.epoch != self.epoch;
+        let has_ceased = |ticket| self.under_way.iter().all(|(known, _)| *known != ticket);
+        let late = held.epoch != self.epoch || held.ticket.is_some_and(has_ceased);
         let before = self.report(now);
         let change = self
             .breaker
             .record(&self.settings, held.permit, outcome, &|| self.traits, now);
-        // In an outage a late success is a sign of life, and brings the next probe forward.
-        if late && self.counts_probes && change.is_none_or(|change| change.cause != BreakerCause::Invited) {
+        if late && self.counts_probes {
             assert!(change.is_none(), "a late result decides nothing: {change:?}");
             let after = self.report(now);
             assert_eq!(before, after, "a late result decides nothing");
@@ -171,6 +191,7 @@ impl Watched {
             self.judged += u32::from(outcome != AttemptOutcome::Ignored);
         }
         self.changed(change, now, trace);
+        self.forget_lasting(0, now);
         self.check(now);
     }
 
@@ -193,6 +214,7 @@ impl Watched {
     pub fn tick(&mut self, now: Moment, trace: &mut Trace) {
         let change = self.breaker.tick(&self.settings, now);
         self.changed(change, now, trace);
+        self.judged += self.forget_lasting(0, now);
         self.check(now);
         if self.state == BreakerState::HalfOpen {
             let longest = HALF_OPEN_TIMEOUT + TICK;
@@ -225,15 +247,12 @@ impl Watched {
         self.check(now);
     }
 
-    /// Brings the next probe forward, after an endpoint has shown a sign of life or while the outage is young.
-    pub fn hasten(&mut self, sign_of_life: Moment, now: Moment, trace: &mut Trace) {
-        self.counts_probes = false;
+    /// Brings the next probe forward after an endpoint has shown a sign of life.
+    pub fn heed(&mut self, sign_of_life: Moment, now: Moment, trace: &mut Trace) {
         if self.state == BreakerState::Closed || !self.settings.is_for_outages() {
             return;
         }
         let change = self.breaker.heed(sign_of_life, now);
-        self.changed(change, now, trace);
-        let change = self.breaker.hasten(&self.settings, now);
         self.changed(change, now, trace);
     }
 

@@ -164,7 +164,7 @@ fn the_worlds_are_eventful() {
         sum.requests > 100_000 && sum.failed > 1_000 && sum.retries > 1_000,
         "{sum:?}"
     );
-    assert!(sum.ejections > 200 && sum.openings > 100, "{sum:?}");
+    assert!(sum.ejections > 150 && sum.openings > 100, "{sum:?}");
     assert!(sum.probes > 200 && sum.panics > 50, "{sum:?}");
     assert!(sum.hedges > 100 && sum.vetoed > 100 && sum.kept > 50, "{sum:?}");
     assert!(gentle > 30, "{gentle}");

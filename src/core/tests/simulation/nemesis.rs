@@ -134,7 +134,6 @@ fn judge_suspect(sim: &mut Sim) {
             sim.signs = SelfMeasurements {
                 lag: Duration::from_millis(if lag { 400 } else { 0 }),
                 throttled: if lag { 0.5 } else { 0.0 },
-                ..SelfMeasurements::default()
             };
         }
         95..98 => sim.servers[server].muted ^= true,

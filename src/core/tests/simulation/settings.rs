@@ -172,7 +172,6 @@ impl Settings {
                 consecutive_local_errors: NonZeroU32::new(*of(rng, &[0, 3, 3, 5])),
                 consecutive_5xx: NonZeroU32::new(*of(rng, &[0, 0, 5])),
                 failure_rate: rng.chance(0.8).then_some(0.5),
-                relative: rng.chance(0.8).then(outlier::Relative::default),
                 window: seconds(*of(rng, &[5, 30])),
                 max_ejection_percent: *of(rng, &[0.1, 0.5, 0.5, 1.0]),
                 is_cap_strict: rng.chance(0.5),
@@ -247,7 +246,7 @@ impl Settings {
             checks: None,
             beats: None,
             panic: panic::PanicSettings::default(),
-            slow_start: Some(seconds(10)),
+            slow_start: None,
             hedge: None,
             max_in_flight: None,
             max_in_flight_per_endpoint: None,
@@ -266,7 +265,10 @@ impl Settings {
         Self {
             timeout: seconds(60),
             retry: &DEFAULT_RETRY,
-            route_breaker: Some(breaker::BreakerSettings::default()),
+            route_breaker: Some(breaker::BreakerSettings {
+                mode: Mode::Observe,
+                ..breaker::BreakerSettings::default()
+            }),
             protects_from_overload: true,
             members,
             ..Self::usual(0, Clients::NONE)
@@ -282,7 +284,6 @@ impl Settings {
             route_breaker: None,
             outlier: None,
             checks: None,
-            slow_start: None,
             protects_from_overload: false,
             without: Some(Rule::Wait),
             ..self.clone()

@@ -10,6 +10,7 @@ use bellwether_core::balance::BalancePolicy;
 use bellwether_core::{Prng, outlier, panic};
 
 use crate::client::Clients;
+use crate::promise::{POLICIES, defaults};
 use crate::proxy::{Event, Sim};
 use crate::settings::{Rule, Settings};
 use crate::world::{Fault, Page, Server};
@@ -74,7 +75,7 @@ fn a_page_that_is_broken_everywhere_ejects_nobody() {
     };
     let one = |seed| {
         let settings = Settings::usual(2, posts(30.0));
-        let sim = run(settings, 10.0, &[(5.0, &|sim| sim.set_fault(0, fault))], seed);
+        let sim = run(settings, 60.0, &[(5.0, &|sim| sim.set_fault(0, fault))], seed);
         sim.stats.ejections
     };
     assert!(of_all(one).iter().all(|ejections| *ejections >= 1));
@@ -165,22 +166,38 @@ fn lost_to_one_of_three(fault: Fault, outlier: Option<outlier::OutlierSettings>)
 
 #[test]
 fn one_of_three_that_fails_costs_few_requests() {
-    let some = Fault::Failing {
-        percent: 30,
-        status: 503,
-    };
     let usual = Some(outlier::OutlierSettings::default());
     let all = of_all(lost_to_one_of_three(Fault::HalfDead, usual));
-    let part = of_all(lost_to_one_of_three(some, usual));
-    println!("lost in a minute: {all:?} where all failed, {part:?} where three in ten did");
     assert!(all.iter().all(|lost| *lost <= 10), "{all:?}");
-    // It passes most of its probes, so it comes back three times, and goes sooner each time.
-    assert!(part.iter().all(|lost| *lost <= 20), "{part:?}");
     let control = of_all(lost_to_one_of_three(Fault::HalfDead, None));
     assert!(control.iter().all(|lost| *lost > 100), "{control:?}");
 }
 
-/// A little is enough against one that has just come back, and what happens to everybody is not.
+#[test]
+fn a_minority_of_failures_is_avoided_and_a_majority_is_ejected_under_every_balancer() {
+    let failing = |policy, percent| {
+        of_all(move |seed| {
+            let mut settings = defaults(policy, &[0; 3], 30.0);
+            settings.clients.posts = 0.5;
+            let fault = Fault::Failing { percent, status: 503 };
+            let stats = run(settings, 40.0, &[(10.0, &|sim| sim.set_fault(0, fault))], seed).stats;
+            (stats.ejections, stats.failed)
+        })
+    };
+    let lost = |policy| failing(policy, 25).iter().map(|(_, lost)| lost).sum::<u64>();
+    let (avoided, in_turn) = (lost(BalancePolicy::PeakEwma), lost(BalancePolicy::RoundRobin));
+    assert!(2 * avoided < in_turn, "{avoided}, in turn {in_turn}");
+    for policy in POLICIES {
+        let ejected = |percent| {
+            failing(policy, percent)
+                .iter()
+                .filter(|(ejections, _)| *ejections > 0)
+                .count()
+        };
+        assert_eq!((ejected(25), ejected(75)), (0, SEEDS as usize), "{policy:?}");
+    }
+}
+
 #[test]
 fn one_that_is_well_again_stays() {
     let again = |share: f64| {
@@ -253,10 +270,10 @@ fn a_page_that_breaks_everywhere_at_once_hardly_ever_ejects() {
 #[ignore = "prints a table"]
 fn vary_the_comparison() {
     let some = Fault::Failing {
-        percent: 30,
+        percent: 70,
         status: 503,
     };
-    println!("improbable, lately: healthy endpoints ejected as a page breaks; POSTs lost to 503, to 30 %");
+    println!("improbable, lately: healthy endpoints ejected as a page breaks; POSTs lost to 503, to 70 %");
     for (improbable, seconds) in [
         (1e-4, 10),
         (1e-5, 10),

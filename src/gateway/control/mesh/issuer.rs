@@ -137,9 +137,12 @@ impl Issuer {
         let der = |text: &String| CertificateDer::from_pem_slice(text.as_bytes()).ok();
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(self.roots.iter().filter_map(der));
-        let verifier = WebPkiClientVerifier::builder(Arc::new(roots))
-            .build()
-            .context("`ca.crt`")?;
+        let verifier = WebPkiClientVerifier::builder_with_provider(
+            Arc::new(roots),
+            rustls::crypto::aws_lc_rs::default_provider().into(),
+        )
+        .build()
+        .context("`ca.crt`")?;
         let verified = verifier.verify_client_cert(
             certificate.der(),
             &Vec::from_iter(self.intermediates().filter_map(der)),

@@ -220,9 +220,12 @@ impl Database {
             self.rows.push(vec![self.setting("search_path").to_owned()]);
         } else if sql.starts_with("listen ") {
             self.now.listens = true;
-        } else if world.flaw == Some(Flaw::UndoesReset) && matches!(sql, "commit" | "discard all") {
+        } else if world.flaw == Some(Flaw::UndoesReset) && sql == "commit" {
             self.roll_back(Status::Idle);
-        } else if !matches!(sql, "select" | "close all") && !sql.contains("bellwether") {
+        } else if !matches!(sql, "select" | "close all" | "deallocate all" | "discard plans")
+            && !sql.contains("bellwether")
+            && !sql.contains("setseed")
+        {
             self.run(&sql.replace("pg_catalog.", ""), "", world).unwrap();
         }
     }

@@ -37,7 +37,6 @@ impl Default for Shared {
 pub(super) fn demand() -> Demand {
     Demand {
         idle: Duration::from_secs(60),
-        recalls: Some(crate::Recall::Unusual),
         ..Demand::default()
     }
 }

@@ -163,13 +163,12 @@ impl Server {
                 _ if std::mem::take(&mut self.is_cancelled) => return Err("57014"),
                 // Each execution of a client has a label.
                 (sql, values) if values.is_empty() || sql.contains("pg_catalog.") => {
-                    if matches!(&*sql, "discard all" | "reset all") && std::mem::take(&mut world.fails_reset)
-                    {
+                    if sql == "reset all" && std::mem::take(&mut world.fails_reset) {
                         return Err("57014");
                     }
                     self.statements
-                        .retain(|name, _| sql != "discard all" || name.is_empty());
-                    self.has_own_implicit_transaction = !matches!(&*sql, "commit" | "discard all");
+                        .retain(|name, _| sql != "deallocate all" || name.is_empty());
+                    self.has_own_implicit_transaction = sql != "commit";
                     self.database.run_own(&sql, &values, world);
                     self.answer(Ok("DONE"))?;
                 }

@@ -106,6 +106,13 @@ pub(super) fn greeting() -> Greeting {
     greeting
 }
 
+/// A pooled session that has called `currval` before, so that its last value is always carried over.
+fn recalling() -> Session {
+    let mut session = Session::pooled(greeting());
+    session.lending.as_mut().unwrap().recalls = Some(crate::session::lending::Recall::Unusual);
+    session
+}
+
 impl<'a> Shell<'a> {
     /// Plays the conversation, with the fault before the event of that number.
     pub(super) fn play(case: &'a Case, fault: Option<(usize, Fault)>) -> Result<Outcome, Breach> {
@@ -114,7 +121,7 @@ impl<'a> Shell<'a> {
             conditions: case.conditions,
             rng: Prng(case.seed),
             session: if case.is_pooled {
-                Session::pooled(greeting())
+                recalling()
             } else {
                 Session::new(greeting())
             },

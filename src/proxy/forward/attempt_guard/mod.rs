@@ -69,6 +69,7 @@ pub(crate) struct AttemptTarget {
     pub(crate) choice: Choice,
     /// The request is sent elsewhere if this attempt is given up.
     pub(crate) may_move: bool,
+    pub(crate) is_write: bool,
 }
 
 /// Asks the breaker of an endpoint for permission, if it has one.
@@ -123,6 +124,7 @@ pub(crate) struct AttemptGuard {
     hint: Option<Duration>,
     /// The request has failed before, after a connection was made.
     has_failed_before: bool,
+    is_write: bool,
     /// The endpoint has the whole request, so any further wait is for the endpoint.
     pub(crate) is_sent: bool,
     /// Counted as waiting for the endpoint: while connecting, and once all is sent.
@@ -171,6 +173,7 @@ impl AttemptGuard {
             ending: Ending::ClientLeft,
             hint: None,
             has_failed_before: target.has_failed_before,
+            is_write: target.is_write,
             is_sent: false,
             is_waiting: true,
             is_judged: false,
@@ -445,6 +448,7 @@ impl AttemptGuard {
     /// Records an accepted upgrade: the endpoint works, whatever ends the connection later.
     pub(crate) fn switched(&mut self) {
         self.ending = Ending::Switched;
+        self.cluster.endpoints[self.index].state.load.count_tunnel(true);
         self.judge(self.worker.tools.wheel.recent());
     }
 
@@ -501,10 +505,11 @@ impl AttemptGuard {
             AttemptOutcome::Success if self.watch.is_overdue() => AttemptOutcome::Slow,
             outcome => outcome,
         };
-        self.cluster.endpoints[self.index]
-            .state
-            .last_response
-            .record(outcome, now);
+        let last_response = &self.cluster.endpoints[self.index].state.last_response;
+        last_response.record(outcome, now);
+        if self.is_write {
+            last_response.record_write(outcome, self.kind());
+        }
         self.report_sample();
         let outcome = self.outcome_of_trial().unwrap_or(outcome);
         let probe = self.probe.take();
@@ -521,10 +526,13 @@ impl AttemptGuard {
     }
 
     /// Outcome for the balancer. A request that fails again is ignored: an endpoint that gets the
-    /// requests which failed elsewhere would look worse than it is.
+    /// requests which failed elsewhere would look worse than it is. So is a 429, because steering around a rate limit would defeat it.
     fn compared(&self) -> AttemptOutcome {
         match self.outcome() {
             AttemptOutcome::Failure(_) if self.has_failed_before && !self.kind().is_unconnected() => {
+                AttemptOutcome::Ignored
+            }
+            AttemptOutcome::Pushback(_) if self.kind() != outlier::FailureStage::Gateway => {
                 AttemptOutcome::Ignored
             }
             outcome => outcome,
@@ -642,7 +650,11 @@ impl Drop for AttemptGuard {
         let is_error =
             outcome == OutcomeLabel::Failure || self.code >= 400 || self.grpc.is_some_and(|code| code != 0);
         endpoint.state.load.record_error(is_error);
-        (endpoint.state.load).record_rest(waited.saturating_sub(self.rtt.unwrap_or(waited)));
+        if matches!(self.ending, Ending::Switched) {
+            endpoint.state.load.count_tunnel(false);
+        } else {
+            (endpoint.state.load).record_rest(waited.saturating_sub(self.rtt.unwrap_or(waited)));
+        }
         self.cluster.metrics.attempt_ended_at(
             &endpoint.metrics,
             self.worker.id,

@@ -8,7 +8,7 @@ use bellwether_core::ejection::Ejection;
 use bellwether_core::hang::{HangWatch, WaitingAttempt};
 use bellwether_core::outlier::{Choice, Trouble};
 use bellwether_core::pages::QuickPages;
-use bellwether_core::{AttemptOutcome, Moment};
+use bellwether_core::{AttemptOutcome, Moment, Origin};
 
 use super::AttemptGuard;
 use crate::request::cx::RequestCx;
@@ -124,6 +124,10 @@ impl WaitingAttempt for AttemptGuard {
 
     #[cold]
     fn report_overdue(&mut self, trouble: Trouble, now: Moment) {
+        if self.is_write {
+            let last_response = &self.cluster.endpoints[self.index].state.last_response;
+            last_response.record_write(AttemptOutcome::Failure(Origin::Local), self.kind());
+        }
         let probe = self.probe.take();
         let attempted = self.attempted(AttemptOutcome::Ignored, now);
         let mut rng = self.worker.rng.borrow_mut();

@@ -165,7 +165,7 @@ impl Forwarding<'_> {
             return NextStep::Retry(Duration::ZERO);
         }
         let waited = cx.worker.tools.wheel.recent().since(self.sent_at);
-        if failed.reason == Reason::Overflow && waited < self.cluster.settings.queue_timeout {
+        if failed.reason == Reason::Overflow && waited < self.cluster.settings.short_wait() {
             // The connections carry fewer exchanges than were expected, so the request belongs into the queue.
             return NextStep::Retry(Duration::ZERO);
         }

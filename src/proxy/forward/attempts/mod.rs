@@ -26,6 +26,7 @@ use bellwether_core::retry::{Exposure, RetryState, RetryTarget};
 use bellwether_core::shed::Priority;
 use bellwether_core::turn::TimeLimit;
 use bellwether_core::{Moment, Phase, Reason};
+use bellwether_message::operation::Operation;
 use http::Method;
 
 use crate::admission::while_placed;
@@ -283,7 +284,7 @@ impl<'a> Forwarding<'a> {
             true => self.request.route.breakers.toward_fallback(id),
         });
         if let Some(breakers) = breakers {
-            cx.ask_breaker(breakers)?;
+            cx.ask_breaker(breakers, self.head.headers)?;
         }
         if let (Some(budget), false) = (&self.cluster.budget, self.is_retry) {
             budget.offer(cx.worker.tools.wheel.recent());
@@ -292,6 +293,8 @@ impl<'a> Forwarding<'a> {
         self.retries.set_written(self.request.route.written);
         if cx.is_probe() {
             self.retries.set_probe();
+        } else if cx.is_sent_into_outage() {
+            self.retries.set_in_outage();
         }
         Ok(())
     }
@@ -314,6 +317,11 @@ impl<'a> Forwarding<'a> {
     fn pick(&mut self, cx: &mut RequestCx) -> Option<Result<(Picked, Freshness), Reason>> {
         if self.is_admitted {
             return self.pick_again(cx);
+        }
+        if let Some(overdue) = cx.tried_by_cache().filter(|_| self.tried.is_empty()) {
+            self.tried = self
+                .cluster
+                .avoidable(&overdue.lock(), &self.ask(cx, cx.priority));
         }
         let picked = admit::enter(cx, self.caller(), &self.ask(cx, cx.priority))?;
         self.is_admitted = true;
@@ -481,6 +489,7 @@ impl<'a> Forwarding<'a> {
             has_failed_before: self.retries.has_failed_before(),
             choice: self.choice(cx),
             may_move,
+            is_write: cx.operation() == Operation::Write,
         })
     }
 
@@ -521,6 +530,14 @@ impl<'a> Forwarding<'a> {
         self.head.write_deadline(cx);
         cx.attempts += 1;
         cx.upstream.endpoint = u32::try_from(index).ok();
+        if let Some(tried) = cx.tried_by_cache() {
+            let (tried, id) = (&mut *tried.lock(), self.cluster.endpoints[index].state.id);
+            // Once it has had to return to an endpoint, a new round begins.
+            if tried.contains(&id) {
+                tried.clear();
+            }
+            tried.push(id);
+        }
         self.sent_at = cx.worker.tools.wheel.recent();
         Ok(())
     }

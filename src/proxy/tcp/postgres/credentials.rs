@@ -2,6 +2,7 @@
 //!
 //! The server lets an open session outlast its password, and so does the proxy. A session that has proved nothing gets no key.
 
+use bellwether_core::password_hash::Hash;
 use bellwether_postgres::password::{self, Keys, Salt};
 use bytes::Bytes;
 
@@ -33,14 +34,24 @@ impl Credentials {
         });
         match known {
             Some(keys) => Some(keys),
-            None => derive(written?, salt, Keys::of).await,
+            None => {
+                derive(
+                    written.filter(|entry| Hash::of(&entry.0).is_none())?,
+                    salt,
+                    Keys::of,
+                )
+                .await
+            }
         }
     }
 
     /// The digits of the verifier. Nothing shows whether they are still valid, so the newest are taken.
     pub(super) fn md5(&self, role: &str, written: Option<&Password>) -> Option<String> {
-        match (self.keys.as_ref()?, written) {
-            ((LoginKey::Md5(_), _), Some(password)) => Some(md5_digits(password, role)),
+        match (
+            self.keys.as_ref()?,
+            written.and_then(|entry| md5_digits(entry, role)),
+        ) {
+            ((LoginKey::Md5(_), _), Some(digits)) => Some(digits),
             ((LoginKey::Md5(own), newest), None) => Some(match newest.get() {
                 LoginKey::Md5(digits) => digits,
                 _ => own.clone(),
@@ -60,8 +71,14 @@ impl Credentials {
     }
 }
 
-pub(super) fn md5_digits(Password(password): &Password, role: &str) -> String {
-    password::md5(password.as_bytes(), role.as_bytes()).split_off("md5".len())
+/// None for a SCRAM verifier.
+pub(super) fn md5_digits(Password(entry): &Password, role: &str) -> Option<String> {
+    let mut hash = match Hash::of(entry) {
+        None => password::md5(entry.as_bytes(), role.as_bytes()),
+        Some(Hash::Md5) => entry.to_string(),
+        Some(Hash::Scram) => return None,
+    };
+    Some(hash.split_off("md5".len()))
 }
 
 /// Derives something from a password, which takes too long for a worker.

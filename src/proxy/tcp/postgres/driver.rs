@@ -144,9 +144,6 @@ impl Driver {
         } else if credentials.is_none() {
             session.pin("its login");
         }
-        if startup.names_commit_mode() {
-            session.suspect_asynchronous();
-        }
         let timer = wheel.timer();
         timer.set(wheel.recent().plus(TICK));
         (cx.reason, cx.cause) = (None, None);
@@ -287,12 +284,13 @@ impl Driver {
         }
     }
 
-    /// Between transactions a client loses least. What binds a session is kept for as long as possible.
+    /// Between transactions a client loses least. What binds a session is kept for as long as possible, except a `LISTEN`: such a
+    /// client never leaves by itself, and the port stays closed until this process has ended.
     fn is_leaving(&self, task: &Context<'_>) -> bool {
         self.is_orphaned
             || (self.draining.poll_draining(task)
                 && !self.cluster.keeps_sessions()
-                && self.session.bond().is_none())
+                && self.session.bond_in_pause().is_none())
     }
 
     /// Applies what has changed around the session.
@@ -473,9 +471,8 @@ impl Driver {
         conditions.is_held = self.is_held() || self.cluster.holds_transactions();
         if let Some(pooling) = &mut self.pooling {
             pooling.era = loaded.catalog.era();
-            if pooling.notices_new_defaults() {
-                self.session.keep_old_defaults();
-            }
+            conditions.refuses_pinning =
+                (self.primary.as_mut().and_then(Server::place)).is_some_and(|place| !place.may_pin_another());
             conditions.now = self.timer.wheel().recent().since(Moment::ZERO);
             conditions.looked_up = loaded.looked_up();
             conditions.has_caught_up = loaded.includes(pooling.definitions, self.timer.wheel().recent());
@@ -492,12 +489,6 @@ impl Driver {
             self.last_commit = self
                 .lineage
                 .map(|lineage| LastCommit::new(lineage, self.timer.wheel().now()));
-        }
-        if news.is_asynchronous {
-            self.cluster.committed_asynchronously();
-        }
-        if news.wants_asynchronous {
-            self.cluster.note_asynchronous_session();
         }
         if let Some(names) = news.unknown {
             self.catalog.look_up(names);
@@ -516,8 +507,8 @@ impl Driver {
         if let Some(pooling) = &self.pooling {
             pooling.meter.count_answers(news.answers);
         }
-        if let Some(recall) = news.recalled {
-            self.role.note_recall(recall);
+        if news.was_not_pinned {
+            self.report_pinned();
         }
         if let Some(signal) = news.signal {
             self.pass_signal(signal);

@@ -7,6 +7,7 @@
 use std::io;
 
 use aws_lc_rs::constant_time::verify_slices_are_equal;
+use bellwether_core::password_hash::Hash;
 use bellwether_postgres::Report;
 use bellwether_postgres::password::{
     self, ClientExchange, Keys, SCRAM, SCRAM_PLUS, Salt, ServerExchange, Verifier,
@@ -42,6 +43,15 @@ pub(super) enum Secret {
 }
 
 impl Secret {
+    /// An entry of `users`. None if it is a hash that is of no use for the server's `method`.
+    pub(super) fn written(entry: &Password, method: u32) -> Option<Self> {
+        match (Hash::of(&entry.0), method) {
+            (None, _) => Some(Self::Password(entry.clone())),
+            (Some(Hash::Scram), MD5) | (Some(Hash::Md5), SASL) => None,
+            (Some(_), _) => Some(Self::Stored(Some(entry.0.to_string()))),
+        }
+    }
+
     fn stored_salt(&self) -> Option<Salt> {
         match self {
             Self::Stored(stored) => Salt::of_verifier(stored.as_ref()?),
@@ -71,12 +81,12 @@ pub(super) async fn authenticate(
     client.send(&server.said.split()).await.map_err(gone)?;
     let method = server.request.0;
     let mut no_relay = NO_RELAY;
-    let secret = match written {
+    let secret = match written.and_then(|entry| Secret::written(entry, method)) {
         _ if method == ACCEPTED && is_trusted => return Ok(Proof::None),
         _ if !matches!(method, ACCEPTED | MD5) && !server.offers(SCRAM) => {
             Err("uses an authentication method that the proxy cannot repeat".to_owned())
         }
-        Some(password) => Ok(Secret::Password(password.clone())),
+        Some(secret) => Ok(secret),
         None => stored.await.map(Secret::Stored).map_err(|failure| {
             if failure.kind == FailureKind::Busy {
                 no_relay = FULL;
@@ -93,7 +103,9 @@ pub(super) async fn authenticate(
     let last = relay(client, server, no_relay).await?;
     Ok(match secret {
         _ if method == CLEARTEXT => Proof::Key(LoginKey::Cleartext(last)),
-        Ok(Secret::Password(password)) => Proof::Key(LoginKey::Md5(md5_digits(&password, role))),
+        Ok(Secret::Password(password)) => {
+            Proof::Key(LoginKey::Md5(md5_digits(&password, role).unwrap_or_default()))
+        }
         Ok(Secret::Stored(stored)) => match stored.as_deref().and_then(|stored| stored.strip_prefix("md5")) {
             Some(digits) => Proof::Key(LoginKey::Md5(digits.to_owned())),
             None => Proof::Relayed(OTHER_SALT.to_owned()),

@@ -26,6 +26,7 @@ use std::time::Duration;
 use bellwether_core::shed::Priority;
 use bellwether_core::status::PostgresTrouble;
 use bellwether_core::{Phase, Reason};
+use bellwether_postgres::password::Salt;
 use bellwether_postgres::startup::{Opening, Startup, cancel_request};
 use bellwether_postgres::{Greeting, Report, Role, frame};
 use bytes::Bytes;
@@ -35,7 +36,7 @@ use tokio::time::timeout;
 use self::caller::SessionCaller;
 use self::credentials::Credentials;
 use self::driver::Driver;
-use self::login::Proof;
+use self::login::{Proof, Secret};
 use self::member::Server;
 use self::server::{ACCEPTED, Login, LoginError, MD5, SASL};
 pub(crate) use self::socket::Socket;
@@ -213,6 +214,16 @@ impl ConnectionCx {
         if !matches!(login.request.0, MD5 | SASL) {
             return None;
         }
+        // A verifier logs in nowhere, but another salt shows that it is outdated.
+        if let Secret::Stored(Some(verifier)) = Secret::written(&password, login.request.0)?
+            && login.request.0 == SASL
+        {
+            if Salt::of_verifier(&verifier).as_ref() != Some(login.challenge(None).await.ok()?.salt()) {
+                let why = "has another verifier than the configured one, so the password has been set again";
+                cluster.set_postgres_trouble(PostgresTrouble::WrittenPassword, &role, Some(why));
+            }
+            return Some(());
+        }
         // With any key of this kind, both methods use the configured password.
         let credentials = Credentials::new(Some(LoginKey::Md5(String::new())), &SharedRole::default());
         match login.repeat(&credentials, (&role, Some(&password))).await {
@@ -280,8 +291,9 @@ impl ConnectionCx {
             None => self.log_in_at_server(cluster, caller).await?,
         };
         if logged_in.primary.place().is_some() {
-            let (welcome, told) =
+            let (welcome, mut told) =
                 pool::welcome(&said, &startup).map_err(|_no_chance| self.unserved(Reason::Overload))?;
+            told.login = logged_in.greeting.login.take();
             (said, logged_in.greeting) = (welcome.freeze(), told);
         }
         if let Some(credentials) = &logged_in.credentials {
@@ -366,8 +378,12 @@ impl ConnectionCx {
             caller.credentials = credentials.as_ref();
             (login, connected) = self.reach(Arc::clone(&cluster), &mut caller).await?;
         }
+        let is_pooled = credentials.is_some() && self.pool_settings().is_some();
+        if is_pooled && !matches!(timeout(LOGIN, login.read_values()).await, Ok(Ok(()))) {
+            return Err(self.unserved(Reason::UpstreamReset));
+        }
         let (said, greeting) = (login.said.split().freeze(), login.greeting.clone());
-        let primary = match credentials.is_some() && self.pool_settings().is_some() {
+        let primary = match is_pooled {
             true => self.bring_to_pool(*login, connected, startup),
             false => Server::own(*login, connected).0,
         };

@@ -5,7 +5,7 @@ use std::io;
 use bellwether_postgres::frame::{self, Message};
 use bellwether_postgres::password::{self, Challenge, ClientExchange, Keys, SCRAM_PLUS};
 use bellwether_postgres::startup::Startup;
-use bellwether_postgres::{Greeting, Report};
+use bellwether_postgres::{Greeting, LoginValues, Report};
 use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::credentials::Credentials;
@@ -195,6 +195,24 @@ impl Login {
             _ => return Err(OTHER_METHOD.into()),
         }
         self.finish().await
+    }
+
+    /// Reads the settings that the finished login has got. A role that may not see them does without.
+    pub(super) async fn read_values(&mut self) -> io::Result<()> {
+        self.socket
+            .say(b'Q', &[LoginValues::QUERY.as_bytes(), &[0]])
+            .await?;
+        let mut values = Some(LoginValues::default());
+        loop {
+            match (self.socket.next().await?, &mut values) {
+                ((b'D', row), Some(values)) => values.add(&row),
+                ((b'E', _), _) => values = None,
+                ((b'Z', _), _) => break,
+                _ => {}
+            }
+        }
+        self.greeting.login = values.map(Into::into);
+        Ok(())
     }
 
     /// Waits until the server is ready for a query.

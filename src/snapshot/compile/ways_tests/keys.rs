@@ -40,6 +40,7 @@ const SAMPLES: &[&str] = &[
     "route: { allow: { jwt: { jwks_file: keys.json, issuer: a, audience: b } } }",
     "route: { cors: { origins: 'https://a.test' } }",
     "route: { cors: { origins: '*', credentials: true, insecure_any_origin: true } }",
+    "route: { cache: { ignore: 'cookie:a' } }",
     "route: { compression: { types: text/csv } }",
     "route: { rate_limit: { rate: 5/s } }\nfleet: { redis: { url: 'redis://127.0.0.1:1' } }",
     "route: { rate_limit: { rate: 5/s } }",

@@ -112,3 +112,22 @@ async def crash(cell: Cell[MariaDb]) -> None:
     await db.load(former, await db.dump())
     await db.follow(former)
     await observe_following(cell, former)
+
+
+@events.add()
+async def drill(cell: Cell[MariaDb]) -> None:
+    db = cell.system
+    await db.query(db.replica, "STOP REPLICA; RESET REPLICA ALL; SET GLOBAL read_only = 0")
+    await cell.observe(db.replica, "is promoted", role="primary", source=None)
+    await cell.watch_drill()
+    await db.follow(db.replica)
+    await observe_following(cell, db.replica)
+
+
+@events.add(servers=2)
+async def add_source(cell: Cell[MariaDb]) -> None:
+    """The primary gets a channel of replication that is never started."""
+    db = cell.system
+    await db.query(db.primary, f"CHANGE MASTER TO master_host = '{db.spare}', master_port = {db.port}, master_user = 'root'")
+    await cell.linger()
+    await db.query(db.primary, "RESET REPLICA ALL")

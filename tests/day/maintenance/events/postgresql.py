@@ -162,3 +162,28 @@ async def crash(cell: Cell[Postgres]) -> None:
     await cell.linger()
     await db.clone(former)
     await observe_following(cell, former)
+
+
+@events.add()
+async def drill(cell: Cell[Postgres]) -> None:
+    db = cell.system
+    primary = await observe_primary(cell)
+    await db.promote(db.replica)
+    await cell.observe(db.replica, "is promoted", role="primary", timeline=primary["timeline"] + 1)
+    await cell.watch_drill()
+    await db.stop(db.replica)
+    await db.clone(db.replica)
+    await observe_following(cell, db.replica)
+
+
+@events.add(servers=2)
+async def power_cut(cell: Cell[Postgres]) -> None:
+    db, former = cell.system, cell.system.primary
+    await cell.cut_power()
+    await db.start(db.replica)
+    await cell.observe(db.replica, "has restarted", role="replica", source=None)
+    await cell.linger(2)
+    await db.replace_primary()
+    await cell.linger()
+    await db.clone(former)
+    await observe_following(cell, former)

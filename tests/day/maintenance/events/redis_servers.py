@@ -131,3 +131,13 @@ async def crash(cell: Cell[Redis]) -> None:
     await cell.linger()
     await db.start_as_replica(former)
     await observe_following(cell, former)
+
+
+@events.add()
+async def drill(cell: Cell[Redis]) -> None:
+    db = cell.system
+    await db.cli(db.replica, "REPLICAOF", "NO", "ONE")
+    await cell.observe(db.replica, "is promoted", role="primary")
+    await cell.watch_drill()
+    await db.follow(db.replica)
+    await observe_following(cell, db.replica)

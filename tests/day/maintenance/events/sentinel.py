@@ -20,3 +20,13 @@ async def redeploy_manager(cell: Cell[Sentinel]) -> None:
     await cell.observe(db.primary, "has new Sentinels", role="primary", replid=before["replid"], named=[db.primary], epoch=0)
     # For a while, a proxy can go on with what the former Sentinels have told it.
     await cell.linger(2 * cell.linger_time)
+
+
+@events.add()
+async def stop_manager(cell: Cell[Sentinel]) -> None:
+    """Bellwether restarts while no Sentinel runs."""
+    await cell.system.stop_sentinels()
+    await cell.linger()
+    await cell.bellwether.restart()
+    await cell.linger()
+    await cell.system.deploy_sentinels()

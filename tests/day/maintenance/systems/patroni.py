@@ -72,7 +72,9 @@ class Patroni(Postgres):
     async def api(self, host: str, path: str) -> tuple[int, dict[str, Any]]:
         """The status is 0 if there is no response within two seconds."""
         status, content = await self.lab.ask(f"http://{host}:{self.agents.agent}{path}", patience=2)
-        return status, content if isinstance(content, dict) else {}
+        content = content if isinstance(content, dict) else {}
+        # Patroni has used the word `primary` since version 4.
+        return status, content | {"role": "primary"} if content.get("role") == "master" else content
 
     async def describe(self, host: str) -> Facts:
         facts = await self.probe(host)

@@ -13,7 +13,6 @@ pub enum Policy {
     OverloadProtection,
     Balancer,
     Rejections,
-    SlowStart,
     HealthChecks,
     Ejection,
     Breaker,
@@ -23,10 +22,9 @@ pub enum Policy {
 
 impl Policy {
     /// The narrower policies come before those that include them.
-    pub const ALL: [Self; 8] = [
+    pub const ALL: [Self; 7] = [
         Self::Balancer,
         Self::Rejections,
-        Self::SlowStart,
         Self::HealthChecks,
         Self::Ejection,
         Self::Breaker,
@@ -39,7 +37,6 @@ impl Policy {
             Self::OverloadProtection => settings.protects_from_overload = false,
             Self::Balancer => settings.policy = BalancePolicy::RoundRobin,
             Self::Rejections => settings.without = Some(Rule::Rejections),
-            Self::SlowStart => settings.slow_start = None,
             Self::HealthChecks => settings.checks = None,
             Self::Ejection => settings.outlier = None,
             Self::Breaker => settings.route_breaker = None,
@@ -60,36 +57,26 @@ pub enum Known {
     AllTrafficDisputed,
     /// A placeholder takes so little time that the endpoints which work look slow or busy.
     Placeholder,
-    /// Only some endpoints limit a client with 429, and the balancer takes them for overloaded.
-    RightlyThrottled,
     /// One version rejects at once what the other has to work on, so it looks faster or less busy.
     QuickerVersion,
     /// Each server has a quota that suffices only if the balancer takes strict turns and nothing is retried.
     TightQuota,
     /// Most endpoints break connections, and the budget allows fewer retries than the plain proxy makes.
     RetryBudget,
-    /// An endpoint that has started or recovered gets less than its share for ten seconds, and the others get more.
-    SlowStart,
     /// A server that fails or restarts is avoided, and the others have too few workers or too little quota to take its traffic.
     NoHeadroom,
     /// A server that fails or restarts is avoided, and it was the one with the right version for some clients.
     RightVersionAvoided,
-    /// In an outage, the breaker refuses requests that a plain proxy would have kept waiting until it was over, or until a slow
-    /// probe has shown that it is.
-    OpenBreaker,
     /// In a quick series of abrupt restarts, the server that is stopped next still carries the traffic of the last one.
     NextToStop,
 }
 
 impl Known {
-    pub const ALL: [Self; 12] = [
+    pub const ALL: [Self; 9] = [
         Self::OverloadProtection,
         Self::AllTrafficDisputed,
         Self::Placeholder,
-        Self::RightlyThrottled,
         Self::RetryBudget,
-        Self::SlowStart,
-        Self::OpenBreaker,
         Self::NoHeadroom,
         Self::RightVersionAvoided,
         Self::NextToStop,
@@ -102,11 +89,9 @@ impl Known {
             Self::OverloadProtection => &[Policy::OverloadProtection],
             Self::AllTrafficDisputed => &[Policy::Rejections],
             Self::Placeholder => &[Policy::Balancer, Policy::Ejection],
-            Self::RightlyThrottled | Self::QuickerVersion => &[Policy::Balancer],
+            Self::QuickerVersion => &[Policy::Balancer],
             Self::TightQuota => &[Policy::Balancer, Policy::Retries],
             Self::RetryBudget => &[Policy::RetryBudget],
-            Self::SlowStart => &[Policy::SlowStart],
-            Self::OpenBreaker => &[Policy::Breaker],
             Self::NoHeadroom | Self::RightVersionAvoided | Self::NextToStop => {
                 &[Policy::Ejection, Policy::HealthChecks, Policy::Balancer]
             }
@@ -140,17 +125,6 @@ impl Known {
             Self::RetryBudget => has(
                 &|event| matches!(event, Event::Fault { servers, fault: Fault::ResetsHead(_) } if 2 * servers >= world.machines.len()),
             ),
-            Self::SlowStart => has_troubled_server || world.events.contains(&Event::ScaleUp),
-            Self::RightlyThrottled => has(&|event| {
-                matches!(
-                    event,
-                    Event::Upgrade {
-                        difference: Difference::Revokes(_, 429),
-                        ..
-                    }
-                )
-            }),
-            Self::OpenBreaker => comparison.has_opened_breaker,
             Self::NextToStop => has(&|event| {
                 matches!(
                     event,

@@ -364,6 +364,85 @@ fn a_slow_dependency_of_all_servers_is_not_taken_for_a_hang_of_one() {
 
 /// The comparison must notice when a safeguard is taken away.
 #[test]
+fn a_release_that_breaks_one_page_takes_no_capacity_from_the_others() {
+    let busy = Machine {
+        workers: Some(3),
+        ..MACHINE
+    };
+    let operation = |popularity, method| Operation {
+        method,
+        popularity,
+        seconds: 0.2,
+        ..READ
+    };
+    let operations = [
+        operation(0.3, "GET"),
+        operation(0.5, "GET"),
+        operation(0.2, "POST"),
+    ];
+    for policy in [BalancePolicy::PeakEwma, BalancePolicy::RoundRobin] {
+        assert_harmless(&World {
+            policy,
+            ..world(&[busy; 2], &operations, 19.0, first_server(Difference::Breaks(0)))
+        });
+    }
+}
+
+#[test]
+fn a_client_cannot_get_around_the_servers_that_limit_it() {
+    assert_harmless(&World {
+        crowds: vec![crowd(30.0); 2],
+        ..world(
+            &[MACHINE; 3],
+            &[READ],
+            0.0,
+            first_server(Difference::Revokes(0, 429)),
+        )
+    });
+}
+
+#[test]
+fn the_last_of_three_servers_delivers_most_of_its_capacity() {
+    for (workers, seconds, patience) in [
+        (1, 0.25, 2.0),
+        (1, 0.25, 3.0),
+        (2, 0.5, 3.0),
+        (2, 0.5, 5.0),
+        (4, 1.0, 5.0),
+    ] {
+        let machine = Machine {
+            workers: Some(workers),
+            ..MACHINE
+        };
+        let two_die = Event::Fault {
+            servers: 2,
+            fault: Fault::Dead,
+        };
+        let world = World {
+            period: 15.0..105.0,
+            crowds: vec![Crowd {
+                patience: Some(patience),
+                ..crowd(8.0)
+            }],
+            ..world(&[machine; 3], &[Operation { seconds, ..READ }], 0.0, two_die)
+        };
+        let served = |seed| {
+            let play = world.run(world.defaults(), &Traffic::draw(&world, seed), seed);
+            let later = play
+                .visits
+                .iter()
+                .filter(|visit| (45.0..105.0).contains(&visit.began));
+            later.filter(|visit| visit.last.is_correct).count()
+        };
+        let per_second = (0..5).map(served).sum::<usize>() as f64 / 5.0 / 60.0;
+        assert!(
+            per_second >= 2.8,
+            "{per_second:.1} of 4, with {workers} workers and {patience} s"
+        );
+    }
+}
+
+#[test]
 fn without_its_safeguard_a_protection_does_harm() {
     let quick_errors = world(
         &[MACHINE; 2],

@@ -251,7 +251,6 @@ pub struct Comparison {
     /// The shares of all calls from the start of the period on that were served, with our proxy and with the plain one.
     pub served: [f64; 2],
     pub has_engaged_overload_protection: bool,
-    pub has_opened_breaker: bool,
 }
 
 pub fn compare(world: &World, settings: &Settings, seed: u64) -> Comparison {
@@ -262,7 +261,6 @@ pub fn compare_groups(world: &World, settings: &Settings, mut suspects: Vec<Grou
     let mut seeds = Prng::new(seed);
     let mut runs = Vec::new();
     let (mut long_waits, mut requests, mut has_engaged_overload_protection) = (0, 0, false);
-    let mut has_opened_breaker = false;
     loop {
         let mut sums = [(); 2].map(|()| vec![Tally::default(); GROUPS]);
         let mut calls = 0;
@@ -278,7 +276,6 @@ pub fn compare_groups(world: &World, settings: &Settings, mut suspects: Vec<Grou
             long_waits += plain.sim.stats.long_waits;
             requests += plain.sim.stats.requests;
             has_engaged_overload_protection |= ours.sim.last_engaged.is_some();
-            has_opened_breaker |= ours.visits.iter().any(|visit| visit.last.how == "breaker_open");
             calls += plain.visits.len();
             if calls >= LEAST_CALLS {
                 break;
@@ -318,7 +315,6 @@ pub fn compare_groups(world: &World, settings: &Settings, mut suspects: Vec<Grou
                 harms,
                 served,
                 has_engaged_overload_protection,
-                has_opened_breaker,
             };
         }
         // The first run may miss a small group, so all groups get a second one.

@@ -24,9 +24,10 @@ use self::world::World;
 use crate::number;
 use crate::settings::Settings;
 
-/// Seeds of an ordinary test run, and the findings of a known kind that a quarter of them may have.
+/// Seeds of an ordinary test run.
 const SEEDS: u64 = 300;
-const MOST_KNOWN: usize = 7;
+/// Those among them whose worlds show a known trade-off. A new fault could pass for a known one, so any other seed fails the test.
+const HARMFUL: [u64; 6] = [27, 33, 82, 134, 268, 276];
 
 impl World {
     fn defaults(&self) -> Settings {
@@ -154,14 +155,9 @@ fn part(part: u64) {
         .map(Finding::to_string)
         .collect::<Vec<_>>()
         .join("\n");
-    assert!(
-        findings
-            .iter()
-            .all(|finding| matches!(finding.cause, Cause::Known(_))),
-        "{report}"
-    );
-    // A new fault could pass for a known one, so their number is limited too.
-    assert!(findings.len() <= MOST_KNOWN, "{report}");
+    let is_expected =
+        |finding: &Finding| matches!(finding.cause, Cause::Known(_)) && HARMFUL.contains(&finding.seed);
+    assert!(findings.iter().all(is_expected), "{report}");
 }
 
 #[test]

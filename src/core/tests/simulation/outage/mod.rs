@@ -1,4 +1,4 @@
-//! What the default circuit breaker costs and saves: a service, its callers, and a proxy between them.
+//! What a circuit breaker without thresholds costs and saves: a service, its callers, and a proxy between them.
 //!
 //! Callers come when they like and do not wait for each other, as users do, so a service that cannot keep up falls further
 //! behind. Each test says how many of them may suffer, and has a control that lacks the rule in question and must fail. The
@@ -178,8 +178,7 @@ fn outage(request: Request, after: f64) -> Response {
 
 #[test]
 fn an_outage_is_spared_most_calls_and_over_when_it_is_over() {
-    // A young outage is probed several times a second, which is a large share of twelve calls.
-    for (rate, after, most_sent) in [(12.0, 0.02, 55.0), (5_000.0, 0.02, 34.0), (1_000.0, 0.3, 34.0)] {
+    for (rate, after, most_sent) in [(12.0, 0.02, 20.0), (5_000.0, 0.02, 34.0), (1_000.0, 0.3, 34.0)] {
         let crowds = [Crowd {
             pages: 0..10,
             ..crowd(rate)
@@ -276,31 +275,31 @@ fn a_service_that_hung_is_back_as_soon_with_overload_protection() {
     );
 }
 
-/// Streams of a minute and nothing else: 5 s of failures.
+/// Reports of a minute and nothing else: 5 s of failures.
 #[test]
-fn streams_close_a_breaker_with_their_heads() {
-    let lost = |verdict_after| {
+fn slow_responses_do_not_prolong_an_outage() {
+    let lost = |slow_rate| {
         mean(|seed| {
-            // The control delays the verdict by delaying the head, which must not time out.
             let settings = Settings {
                 timeout: seconds(120.0),
-                ..behind(BreakerSettings::default())
+                ..behind(BreakerSettings {
+                    slow_rate,
+                    ..BreakerSettings::default()
+                })
             };
-            let scene = Scene::new(
-                seed,
-                settings,
-                (&[crowd(5.0)], 120.0),
-                move |request, _| match (5.0..10.0).contains(&request.at) {
+            let scene = Scene::new(seed, settings, (&[crowd(5.0)], 120.0), move |request, _| {
+                match request.at < 5.0 {
                     true => quick(false),
-                    false => response(true, verdict_after),
-                },
-            );
-            scene.finish().percent(0, 12.0..40.0, |end| end != End::Good)
+                    false => response(true, 60.0),
+                }
+            });
+            scene.finish().percent(0, 8.0..40.0, |end| end != End::Good)
         })
     };
-    let (ours, control) = (lost(0.02), lost(60.0));
-    tell("streams only, after 5 s of failures: refused", ours, control);
-    assert!(ours <= 5.0, "{ours}");
+    // A breaker that opens for slow calls has to wait for the response.
+    let (ours, control) = (lost(None), lost(Some(0.5)));
+    tell("reports only, after 5 s of failures: refused", ours, control);
+    assert!(ours <= 1.0, "{ours}");
     assert!(control > 50.0, "{control}");
 }
 

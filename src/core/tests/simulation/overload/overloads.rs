@@ -223,7 +223,7 @@ fn irregular_traffic_is_protected() {
                 "a load that creeps up",
                 Clients {
                     rate: varying(move |at, _| shape.capacity() * (0.9 + at / 50.0)),
-                    ..usual.clone()
+                    ..usual
                 },
             ),
         ];

@@ -93,14 +93,13 @@ fn a_queue_is_reported_only_while_responses_keep_getting_slower() {
             let end = (AttemptEnd::Success, Duration::from_millis(took));
             protection.record((sent, source), None, end, (1, || 0), at(now));
         }
-        let workers = protection.growing_queue(at(now)).map(|queue| queue.workers);
-        assert_eq!(workers, is_queue.then_some(4));
+        assert_eq!(protection.growing_queue(at(now)).is_some(), is_queue);
         assert_eq!(protection.growing_queue(at(now + 10_000)), None);
     }
 }
 
 #[test]
-fn the_workers_are_estimated_after_more_traffic_and_after_a_slowdown() {
+fn a_queue_is_reported_after_more_traffic_and_after_a_slowdown() {
     // The time between two requests and the time that each takes change at second 10.
     for (workers, before, after) in [
         (1, (110, 100), (50, 100)),
@@ -122,8 +121,7 @@ fn the_workers_are_estimated_after_more_traffic_and_after_a_slowdown() {
             protection.record((sent, source), None, took, (1, || 0), at(end));
             arrival += interval;
         }
-        let queue = protection.growing_queue(at(ends[ends.len() - 1])).unwrap();
-        let error = (queue.workers as usize).abs_diff(workers);
-        assert!(error <= workers / 4, "{} instead of {workers}", queue.workers);
+        let queue = protection.growing_queue(at(ends[ends.len() - 1]));
+        assert!(queue.is_some(), "{workers} workers");
     }
 }

@@ -40,7 +40,7 @@ use bellwether_core::phi::{Detector, Liveness};
 use bellwether_core::pick::{self, Candidates};
 use bellwether_core::retry::{RetryState, RetryTarget, RetryVeto};
 use bellwether_core::self_health::{Score, SelfMeasurements};
-use bellwether_core::slow_start::{self, SlowStart};
+use bellwether_core::slow_start::SlowStart;
 use bellwether_core::{AttemptOutcome, Mode, Moment, Prng};
 
 use crate::client::Order;
@@ -117,8 +117,6 @@ struct Proxy {
     overload: overload::Overload,
     /// Last time at which an endpoint joined or recovered.
     sign_of_life: Moment,
-    /// Lower bound of the slow-start factors.
-    least_start: f32,
 }
 
 /// The end of a request, as its client sees it.
@@ -374,8 +372,7 @@ impl Candidates for View<'_> {
             if arbiter.entered() == Moment::ZERO {
                 1.0
             } else {
-                let factor = SlowStart { window }.factor(arbiter.entered(), now);
-                factor.max(self.sim.proxy.least_start)
+                SlowStart { window }.factor(arbiter.entered(), now)
             }
         });
         (ramp * arbiter.factor()).max(0.01)
@@ -415,7 +412,7 @@ impl Candidates for View<'_> {
             let settings = &self.sim.settings.outlier.as_ref()?.ejection;
             let probe = endpoint.ejection.try_probe(settings, now)?;
             let mut exile = endpoint.exile.borrow_mut();
-            let ticket = exile.probes(settings.probe_timeout, now);
+            let ticket = exile.probes(endpoint.ejection.probe_timeout(settings), now);
             let epoch = exile.epoch;
             rights.ejection = Some(Trial { probe, epoch, ticket });
         }
@@ -486,7 +483,7 @@ impl View<'_> {
         let endpoint = &self.sim.proxy.endpoints[index];
         let settings = &self.sim.settings.outlier.as_ref()?.ejection;
         let mut exile = endpoint.exile.borrow_mut();
-        let ticket = exile.probes_early(settings.probe_timeout, now);
+        let ticket = exile.probes_early(endpoint.ejection.probe_timeout(settings), now);
         let epoch = exile.epoch;
         Some(Rights {
             ejection: Some(Trial { probe, epoch, ticket }),
@@ -562,7 +559,6 @@ impl Proxy {
             pages: QuickPages::default(),
             overload: overload::Overload::default(),
             sign_of_life: Moment::ZERO,
-            least_start: 0.0,
         }
     }
 }
@@ -786,24 +782,6 @@ impl Sim {
         if change.is_return() {
             self.proxy.sign_of_life = self.now;
         }
-        let Some(window) = self
-            .settings
-            .slow_start
-            .filter(|_| change.is_return() || change.is_removal())
-        else {
-            return;
-        };
-        let (mut total, mut starting) = (0.0, 0.0);
-        for endpoint in &self.proxy.endpoints {
-            if endpoint.arbiter.availability().is_available() {
-                let entered = endpoint.arbiter.entered();
-                total += endpoint.weight as f32;
-                if entered > Moment::ZERO && self.now.since(entered) < window {
-                    starting += endpoint.weight as f32;
-                }
-            }
-        }
-        self.proxy.least_start = slow_start::floor(total, starting);
     }
 
     fn sync_breaker(&self, server: usize) {

@@ -79,6 +79,7 @@ impl Sim {
             protection.count_shed(now);
             return self.end(id, request, "overload");
         };
+        queue.serve_newest_first(priority);
         request.admission.stage = Stage::Held(spot);
         self.requests[id as usize] = Some(request);
         if let Some((other, _)) = displaced.or(heavier) {
@@ -178,12 +179,15 @@ impl Sim {
             Stage::Passed(slot) => slot.take(),
             Stage::Unlimited | Stage::Held(_) => None,
         };
-        let listed = self.servers.iter().filter(|server| server.listed).count() as u32;
+        let serving = match self.servers.len() - self.out().len() {
+            0 => self.servers.iter().filter(|server| server.listed).count() as u32,
+            serving => serving as u32,
+        };
         protection.record(
             (sent, source(request, &self.settings)),
             slot,
             (end, waited),
-            (listed, || 0),
+            (serving, || 0),
             now,
         );
         self.wake_queue();

@@ -88,13 +88,15 @@ impl Sim {
         if let Some(breaker) = &mut self.proxy.breaker {
             if order.call.is_some() {
                 breaker.traits = traits(order, &self.settings);
-                breaker.hasten(self.proxy.sign_of_life, self.now, self.trace.get_mut());
+                breaker.heed(self.proxy.sign_of_life, self.now, self.trace.get_mut());
             }
             match breaker.admit(self.now, &mut self.rng, self.trace.get_mut()) {
                 Ok(held) => {
                     if held.is_probe() {
                         request.retries.set_probe();
                         request.hedgeable = false;
+                    } else if held.is_likely_to_fail() && breaker.settings.is_for_outages() {
+                        request.retries.set_in_outage();
                     }
                     request.permit = Some(held);
                 }
@@ -312,6 +314,8 @@ impl Sim {
         let is_available = endpoint.arbiter.availability().is_available();
         match role {
             "usual" => assert!(is_available, "only those in service get ordinary requests"),
+            // Asking a breaker lets time pass, and its earlier probes may have lasted long enough to close it.
+            "probe" if endpoint.breaker.is_some() => {}
             "probe" | "panic" => assert!(!is_available, "{role} is for those who are out"),
             _ => {}
         }
@@ -977,7 +981,9 @@ impl Sim {
         }
         // A request that fails again says nothing about who got it this time.
         let fails_again = has_failed_before && !kind.is_unconnected();
-        let said = outcome.filter(|outcome| !(fails_again && matches!(outcome, AttemptOutcome::Failure(_))));
+        let said = outcome.filter(|outcome| {
+            status != 429 && !(fails_again && matches!(outcome, AttemptOutcome::Failure(_)))
+        });
         match said {
             Some(outcome) => endpoint
                 .load
@@ -1126,7 +1132,7 @@ impl Sim {
 fn traits(order: &Order, settings: &Settings) -> Traits {
     match settings.has(Rule::Traits) {
         true => order.operation.traits,
-        false => Traits::none(),
+        false => Traits::default(),
     }
 }
 

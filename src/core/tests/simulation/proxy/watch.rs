@@ -135,7 +135,6 @@ impl Sim {
         let works_in_part = matches!(
             finding,
             OutlierEvidence::FailureRate { .. }
-                | OutlierEvidence::Relative { .. }
                 | OutlierEvidence::Surge { .. }
                 | OutlierEvidence::PartlyUnserved { .. }
         );

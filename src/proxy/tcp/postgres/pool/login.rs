@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use bellwether_core::status::PostgresTrouble;
 use bellwether_core::{Moment, Reason};
-use bellwether_postgres::Greeting;
 use bellwether_postgres::frame::{self, Message};
 use bellwether_postgres::password::SCRAM;
 use bellwether_postgres::startup::Startup;
+use bellwether_postgres::{Greeting, LoginValues};
 use bytes::{Bytes, BytesMut};
 use parking_lot::Mutex;
 use tokio::time::timeout;
@@ -56,8 +56,11 @@ struct Consent {
     definitions: u64,
     /// What the server's decision depended on. None if only another login can confirm it.
     rules: Option<String>,
-    said: Bytes,
+    said: Said,
 }
+
+/// The messages with which the server has ended a login, and the settings that this has got.
+type Said = (Bytes, Option<Arc<LoginValues>>);
 
 #[derive(Default)]
 pub(super) struct Logins {
@@ -203,6 +206,10 @@ impl ConnectionCx {
             pools.logins.definitions.load(Ordering::Acquire),
         );
         let mut consent = consent.lock().await;
+        // What a login trigger has given one client must not reach another.
+        let was_known = (consent
+            .take_if(|(_, known)| known.said.1.as_ref().is_some_and(|login| login.has_trigger())))
+        .is_some();
         let is_current = (consent.as_ref())
             .is_some_and(|(at, known)| asked.since(*at) < CONSENT && known.definitions >= definitions);
         let (began, definitions) = (
@@ -220,7 +227,7 @@ impl ConnectionCx {
         }
         // With any other secret, only a login shows that the server still has the same password.
         let rules = rules.filter(|_| caller.written.is_none() && matches!(secret, Some(Secret::Stored(_))));
-        let (primary, said) = match &mut *consent {
+        let (primary, (said, login)) = match &mut *consent {
             Some((_, known)) if is_current => (self.join_pool(found, startup), known.said.clone()),
             Some((at, known)) if rules.is_some() && known.rules == rules => {
                 (*at, known.definitions) = (began, definitions);
@@ -235,7 +242,7 @@ impl ConnectionCx {
                     written: caller.written.clone(),
                     ..*caller
                 };
-                let is_known = consent.take().is_some() || code != CLEARTEXT;
+                let is_known = consent.take().is_some() || was_known || code != CLEARTEXT;
                 let (primary, said) =
                     Box::pin(self.ask_for_consent(found, &mut caller, asked, is_known)).await?;
                 *consent = Some((
@@ -250,13 +257,15 @@ impl ConnectionCx {
             }
         };
         let role = cluster.postgres_role(&role);
+        let mut greeting = Greeting::default();
+        greeting.login = login;
         let logged_in = LoggedIn {
             startup: startup.clone(),
             is_trusted: key.is_none(),
             credentials: Some(Credentials::new(key, &role)),
             needs_key: code != ACCEPTED,
             role,
-            greeting: Greeting::default(),
+            greeting,
             primary,
         };
         Ok(Some((logged_in, said)))
@@ -316,11 +325,10 @@ impl ConnectionCx {
         let secret = match (code, &caller.written) {
             (CLEARTEXT, _) => None,
             (ACCEPTED, _) if self.trusts_client(cluster) => None,
-            (MD5, Some(password)) => Some(Secret::Stored(Some(format!(
-                "md5{}",
-                md5_digits(password, &role)
-            )))),
-            (_, Some(password)) => Some(Secret::Password(password.clone())),
+            (MD5, Some(password)) if let Some(digits) = md5_digits(password, &role) => {
+                Some(Secret::Stored(Some(format!("md5{digits}"))))
+            }
+            (_, Some(password)) if let Some(secret) = Secret::written(password, code) => Some(secret),
             _ => {
                 let (asked, definitions) = (wheel.recent(), pools.logins.definitions.load(Ordering::Acquire));
                 let known = remembered(&pools.logins.verifiers, (role_hash, endpoint));
@@ -368,7 +376,7 @@ impl ConnectionCx {
         caller: &mut SessionCaller<'_>,
         since: Moment,
         mut is_known: bool,
-    ) -> Result<(Server, Bytes), Refusal> {
+    ) -> Result<(Server, Said), Refusal> {
         let (wheel, wait) = (
             self.worker.tools.wheel.clone(),
             self.pool_settings().map_or(Duration::ZERO, |pool| pool.wait),
@@ -379,7 +387,7 @@ impl ConnectionCx {
             && let Some(_turn) = place.turn_for_trial_login().await
             && let Ok((mut login, connected)) = self.open_for(&mut place, &found.0, caller).await
         {
-            let said = login.said.split().freeze();
+            let said = (login.said.split().freeze(), login.greeting.login.clone());
             Box::pin(self.pooled(*login, connected, caller.startup).close()).await;
             return Ok((Server::new(found, Source::Pool(place)), said));
         }
@@ -395,7 +403,7 @@ impl ConnectionCx {
             }
             match opened {
                 Ok((mut login, connected)) => {
-                    let said = login.said.split().freeze();
+                    let said = (login.said.split().freeze(), login.greeting.login.clone());
                     place.opened(self.pooled(*login, connected, caller.startup));
                     return Ok((Server::new(found, Source::Pool(place)), said));
                 }

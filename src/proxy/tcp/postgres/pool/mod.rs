@@ -5,6 +5,7 @@
 mod ahead;
 mod console;
 mod login;
+mod pins;
 mod place;
 mod session;
 mod spares;
@@ -14,7 +15,7 @@ mod upkeep;
 use std::collections::BTreeMap;
 use std::hash::RandomState;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 pub(super) use self::login::{is_pooled_process, welcome};
+use self::pins::Pins;
 pub(super) use self::place::Place;
 pub(super) use self::session::{Pooling, Turn};
 use self::spares::Spares;
@@ -36,7 +38,7 @@ use self::upkeep::{LoginRequests, Upkeep};
 use super::caller::SessionCaller;
 use super::member::{Found, Server, Source};
 use super::server::Login;
-use super::{Socket, TOO_MANY_CONNECTIONS, is_limit};
+use super::{LOGIN, Socket, TOO_MANY_CONNECTIONS, is_limit};
 use crate::Worker;
 use crate::tcp::{Connected, ConnectionCx};
 use bellwether_cluster::pool::Held;
@@ -54,6 +56,8 @@ const RECONNECT: Duration = Duration::from_millis(100);
 
 /// Connections that pinned sessions leave free on the server, for administrators and for the proxy's own queries.
 const HEADROOM: i64 = 5;
+/// Connections that pinned sessions have to leave to their pool, unless that is smaller.
+const LAST: usize = 3;
 /// Logins that may run beside a full pool at once, only to find out whether the server accepts a client.
 const TRIAL_LOGINS: usize = 2;
 
@@ -73,7 +77,8 @@ pub(super) struct Facts {
     pub(super) process: u32,
     opened: Moment,
     is_anonymous: bool,
-    is_lent: AtomicBool,
+    /// A session uses it, or is pinned to it.
+    is_active: AtomicBool,
     /// When it was last lent or given back, in nanoseconds.
     since: AtomicU64,
     /// It has reached its lifetime, and is closed as soon as no session needs it.
@@ -127,6 +132,7 @@ struct SharedPool {
     state: Mutex<Pool<Box<Pooled>>>,
     /// Bound sessions beside its size.
     outside: AtomicUsize,
+    pins: Arc<Pins>,
     /// Times that a session has given up a connection which it would rather have kept.
     demands: AtomicU32,
     spares: Mutex<Spares>,
@@ -178,6 +184,7 @@ impl Pools {
                 key,
                 state: Mutex::new(Pool::new(size)),
                 outside: 0.into(),
+                pins: Pins::new(),
                 demands: 0.into(),
                 spares: Mutex::default(),
                 connections: Mutex::default(),
@@ -192,6 +199,19 @@ impl Pools {
             );
             pool
         })
+    }
+
+    /// Tells a pool how many `free` connections its server has, and how many the other pools there could give up.
+    fn note_room(&self, pool: &SharedPool, free: i64) {
+        let all = self.all.lock();
+        let others = all
+            .iter()
+            .filter(|(key, _)| **key != pool.key && key.endpoint == pool.key.endpoint);
+        let spare = others.filter_map(|(_, other)| other.upgrade()).map(|other| {
+            (other.state.lock().count() + other.outside.load(Relaxed))
+                .saturating_sub(other.pins.count() + LAST)
+        });
+        pool.pins.set_room(free - HEADROOM, spare.sum());
     }
 
     /// The pool that has to give up a connection, because the member has no room for one more of `needy`.
@@ -312,7 +332,7 @@ impl ConnectionCx {
                 process: login.greeting.process(),
                 opened,
                 is_anonymous,
-                is_lent: true.into(),
+                is_active: true.into(),
                 since: opened.as_nanos().into(),
                 is_retired: false.into(),
             }),
@@ -341,16 +361,18 @@ impl ConnectionCx {
                 .position(|endpoint| endpoint.state.id == place.endpoint())
         {
             turn = Some(pools.headroom.lock().await);
-            if Box::pin(cluster.free_postgres_connections(index))
-                .await
-                .is_some_and(|free| free <= HEADROOM)
-            {
-                let why = format!(
-                    "is almost full, and {} of its connections belong to these sessions",
-                    place.outside()
-                );
-                cluster.set_postgres_trouble(PostgresTrouble::PoolBound, &place.describe().0, Some(&why));
-                return Err(Unopened::Full(Bytes::new()));
+            if let Some(free) = Box::pin(cluster.free_postgres_connections(index)).await {
+                pools.note_room(&place.pool, free - 1);
+                // The first connection of a pool is for all its sessions, and can no longer be pinned.
+                if free <= HEADROOM && place.has_others() {
+                    let (subject, why) = place.describe();
+                    cluster.set_postgres_trouble(
+                        PostgresTrouble::PoolBound,
+                        &subject,
+                        Some(&format!("is almost full. It {why}")),
+                    );
+                    return Err(Unopened::Full(Bytes::new()));
+                }
             }
         }
         caller.is_idle = true;
@@ -363,7 +385,20 @@ impl ConnectionCx {
             {
                 Err(Unopened::Unreachable(Reason::LeaderChanged))
             }
-            Ok((Ok(login), connected)) => Ok((login, connected)),
+            Ok((Ok(mut login), connected)) => match timeout(LOGIN, login.read_values()).await {
+                Ok(Ok(())) => {
+                    if let Some(free) = login
+                        .greeting
+                        .login
+                        .as_ref()
+                        .and_then(|values| values.free_connections)
+                    {
+                        pools.note_room(&place.pool, free);
+                    }
+                    Ok((login, connected))
+                }
+                _ => Err(Unopened::Unreachable(Reason::UpstreamReset)),
+            },
             Ok((Err(error), _)) if frame::field(&error, b'C') == TOO_MANY_CONNECTIONS => {
                 Err(Unopened::Full(error))
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bellwether_core::Moment;
 use bellwether_postgres::{Affinity, Backend, Grant, Wish};
 
-use super::{BACK_OFF, Pooled, Pools, SharedPool, time};
+use super::{BACK_OFF, LAST, Pooled, Pools, SharedPool, time};
 use bellwether_telemetry::{PostgresLoan, WorkerId};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -157,6 +157,40 @@ impl Place {
             && self.pool.state.lock().count() + self.outside() > size
     }
 
+    /// True if its pool has, or can open, more than `least` connections for sessions that are not pinned. One that is being opened
+    /// does not count, because the server may refuse it.
+    fn has_unpinned(&self, least: usize, is_capped: bool) -> bool {
+        let (pins, room) = (&self.pool.pins, self.pool.pins.room(is_capped));
+        room > least || self.pool.connections().len().saturating_sub(pins.count()) + room > least
+    }
+
+    /// False if one more pinned session would take one of the pool's last connections. A few may always be pinned, because a
+    /// server that others have filled is no reason to refuse a migration its lock.
+    pub(in super::super) fn may_pin_another(&self) -> bool {
+        let pinned = self.pool.pins.count();
+        pinned == 0 || {
+            let pool = self.pool.state.lock();
+            let last = LAST.min(pool.size());
+            pinned < last || self.has_unpinned(last, pool.is_capped())
+        }
+    }
+
+    /// True if it has the only connection of a pool whose pinned sessions have filled the server.
+    pub(super) fn is_irreplaceable(&self) -> bool {
+        let pool = self.pool.state.lock();
+        self.state == State::Counted
+            && pool.count() == 1
+            && self.outside() >= LAST.min(pool.size())
+            && !self.has_unpinned(0, pool.is_capped())
+    }
+
+    /// Tells the console whether its connection is in use, or would be given up at once.
+    pub(super) fn show_active(&self, is_active: bool) {
+        if let Some(pooled) = &self.connection {
+            pooled.facts.is_active.store(is_active, Relaxed);
+        }
+    }
+
     /// Waits until it may log in beside the pool. None if the pool has room for the connection, or the server has none.
     pub(super) async fn turn_for_trial_login(&self) -> Option<OwnedSemaphorePermit> {
         let is_full = {
@@ -239,7 +273,7 @@ impl Place {
             pooled.terminate();
             return self.leave();
         }
-        pooled.facts.is_lent.store(false, Relaxed);
+        pooled.facts.is_active.store(false, Relaxed);
         pooled.facts.since.store(now.as_nanos(), Relaxed);
         let affinity = Affinity {
             worker: pooled.worker.index(),
@@ -297,7 +331,7 @@ impl Place {
 
     /// The role and the database, and a sentence about the pool that continues "The server".
     pub(super) fn describe(&self) -> (String, String) {
-        let (key, pool) = (&self.pool.key, self.pool.state.lock());
+        let (key, pins, pool) = (&self.pool.key, &self.pool.pins, self.pool.state.lock());
         let more = if pool.is_capped() {
             ", and either the server or the cluster's `limits` allow no more"
         } else {
@@ -306,9 +340,10 @@ impl Place {
         (
             format!("{}@{}", key.role, key.database),
             format!(
-                "has {} pooled and {} pinned connections{more}. Sessions waiting for a connection: {}",
-                pool.count(),
-                self.outside(),
+                "has {} pooled and {} pinned connections{}{more}. Sessions waiting for a connection: {}",
+                (pool.count() + self.outside()).saturating_sub(pins.count()),
+                pins.count(),
+                pins.describe(),
                 pool.waiting()
             ),
         )

@@ -14,6 +14,7 @@ use bellwether_postgres::startup::Startup;
 use bellwether_postgres::{Bond, Conditions, Demand, Offer, Report, Role, Session, Step};
 use tokio::time::timeout;
 
+use super::pins::Pin;
 use super::statistics::Meter;
 use super::{BACK_OFF, FULL, Place, Pooled, Pools, Unopened};
 use crate::tcp::ConnectionCx;
@@ -43,6 +44,12 @@ const NO_ROOM: Report = Report::fixed(
     "Connect again. Keep the pools smaller than `max_connections` and the database's `CONNECTION LIMIT`.",
 );
 
+const LAST_CONNECTION: Report = Report::fixed(
+    "53300",
+    "terminating connection because its state keeps the last server connection from all other sessions",
+    "Connect again. `bellwether status` says what pins the sessions that have filled the server.",
+);
+
 pub(in super::super) struct Pooling {
     pools: Arc<Pools>,
     /// Hashes of its startup packet, with and without its settings.
@@ -53,12 +60,12 @@ pub(in super::super) struct Pooling {
     pub(in super::super) era: u64,
     /// See [`Pools::identity`].
     identity: Arc<AtomicU64>,
-    /// Its value when the session has last looked.
-    seen_identity: u64,
     wait: Duration,
     waits_since: Option<Moment>,
     unreachable_since: Option<Moment>,
-    bond: Option<PostgresBond>,
+    pin: Option<Pin>,
+    /// Counts it from the moment at which it sends such a statement, or sessions that do so at once would all be let through.
+    expected_pin: Option<Pin>,
     /// Others wait, so a pipeline has to come to an end.
     pub(in super::super) is_overdue: bool,
     pub(in super::super) meter: Meter,
@@ -86,7 +93,6 @@ impl Pooling {
         Box::new(Self {
             packets: [(anonymous, &*startup.application()), (startup.shared(), "")]
                 .map(|(startup, name)| pools.hasher.hash_one((startup.packet(), name))),
-            seen_identity: identity.load(Relaxed),
             identity,
             pools,
             era,
@@ -94,7 +100,8 @@ impl Pooling {
             wait: cx.pool_settings().map_or(Duration::ZERO, |pool| pool.wait),
             waits_since: None,
             unreachable_since: None,
-            bond: None,
+            pin: None,
+            expected_pin: None,
             is_overdue: false,
             meter: Meter::new(Arc::clone(&place.pool.statistics), cx.worker.id),
             timer: cx.worker.tools.wheel.timer(),
@@ -118,12 +125,6 @@ impl Pooling {
         pooled
             .kind
             .get_or_insert((packet, packet ^ self.circumstances(role, cluster)));
-    }
-
-    /// True once after a later login has found other defaults than this session has.
-    pub(in super::super) fn notices_new_defaults(&mut self) -> bool {
-        let identity = self.identity.load(Relaxed);
-        std::mem::replace(&mut self.seen_identity, identity) != identity
     }
 
     /// A hash of what makes logins with the same packet differ.
@@ -157,11 +158,13 @@ impl Pooling {
         }
     }
 
-    fn set_bond(&mut self, bond: Option<PostgresBond>) {
-        if self.bond != bond {
+    fn set_bond(&mut self, bond: Option<(Bond, &Place)>) {
+        let (before, after) = (self.pin.as_ref().map(|pin| pin.bond), bond.map(|(bond, _)| bond));
+        if before != after {
             let (tcp, worker) = &self.counted;
-            tcp.metrics
-                .postgres_bond_moved(*worker, std::mem::replace(&mut self.bond, bond), bond);
+            (tcp.metrics).postgres_bond_moved(*worker, before.map(label), after.map(label));
+            self.expected_pin = None;
+            self.pin = bond.map(|(bond, place)| place.pool.pins.add(bond));
         }
     }
 
@@ -300,7 +303,6 @@ impl Driver {
             if self.session.client().output().is_empty() {
                 demand.idle = now.since(self.used);
             }
-            demand.recalls = self.role.recalls();
             demand.patience = place.patience();
             demand.is_rare = place.is_rarely_short();
             offer = self.session.offer(role, Some(demand));
@@ -309,9 +311,32 @@ impl Driver {
             }
         }
         match offer {
+            Offer::Bound(bond) => pooling.set_bond(Some((bond, place))),
+            Offer::Now | Offer::IfWanted if role == Role::Primary => {
+                pooling.is_overdue = false;
+                pooling.set_bond(None);
+            }
+            _ => {}
+        }
+        match self.session.expected_bond().filter(|_| pooling.pin.is_none()) {
+            _ if role == Role::Replica => {}
+            Some(bond) => {
+                _ = pooling
+                    .expected_pin
+                    .get_or_insert_with(|| place.pool.pins.add(bond));
+            }
+            None => pooling.expected_pin = None,
+        }
+        place.show_active(offer != Offer::IfWanted);
+        match offer {
             Offer::Now => place.give(self.session.lend(role)?, now),
             Offer::Soon => pooling.wake_at(now.plus(Duration::from_millis(1)), task),
-            Offer::Bound(_) if place.is_wanted(task) => place.step_outside(),
+            // The client of an advisory lock relies on it while it is idle, so that session is never ended for its connection.
+            Offer::Bound(bond)
+                if place.is_wanted(task) && (bond == Bond::Lock || !place.is_irreplaceable()) =>
+            {
+                place.step_outside();
+            }
             _ => {}
         }
         if matches!(offer, Offer::IfWanted | Offer::Bound(Bond::Unknown))
@@ -320,14 +345,6 @@ impl Driver {
         {
             self.catalog.refresh(&self.cluster, pooling.timer.wheel());
             pooling.wake_at(now.plus(LOOK_AGAIN), task);
-        }
-        match offer {
-            Offer::Bound(bond) => pooling.set_bond(Some(label(bond))),
-            Offer::Now | Offer::IfWanted if role == Role::Primary => {
-                pooling.is_overdue = false;
-                pooling.set_bond(None);
-            }
-            _ => {}
         }
         Some(offer)
     }
@@ -342,7 +359,7 @@ impl Driver {
         let (pooling, place) = self.pooling.as_deref_mut().zip(server.as_mut()?.place())?;
         let pooled = place.connection.as_mut()?;
         pooling.classify(pooled, role, &self.cluster);
-        pooled.facts.is_lent.store(true, Relaxed);
+        pooled.facts.is_active.store(true, Relaxed);
         pooled
             .facts
             .since
@@ -469,17 +486,33 @@ impl Driver {
         }
     }
 
+    pub(in super::super) fn report_pinned(&mut self) -> Option<()> {
+        let (subject, why) = self.primary.as_mut()?.place()?.describe();
+        (self.cluster).set_postgres_trouble(PostgresTrouble::PoolPinned, &subject, Some(&why));
+        Some(())
+    }
+
     /// To be called every second.
     pub(in super::super) fn review_pool(&mut self, now: Moment) -> Option<()> {
         let (pooling, place) = (self.pooling.as_mut()?, self.primary.as_mut()?.place()?);
-        pooling.is_overdue = place.keeps_others_waiting();
+        let was_overdue = std::mem::replace(&mut pooling.is_overdue, place.keeps_others_waiting());
         if pooling.is_overdue && self.session.is_locking(&self.catalog.get(now).0.catalog) {
             place.step_outside();
-            pooling.set_bond(Some(PostgresBond::Lock));
+            pooling.set_bond(Some((Bond::Lock, place)));
+        }
+        // It has been pinned by a statement that did not show it, and the other sessions have nothing left.
+        if pooling.pin.is_some()
+            && self.session.is_idle()
+            && was_overdue
+            && pooling.is_overdue
+            && place.is_irreplaceable()
+        {
+            self.session.end(&LAST_CONNECTION);
+            return self.report_pinned();
         }
         let trouble = match pooling.waits_since {
             Some(since) if now.since(since) >= LONG => PostgresTrouble::PoolWait,
-            _ if pooling.bond.is_some() && place.outside() > self.cx.pool_size().max(FEW) => {
+            _ if pooling.pin.is_some() && place.outside() > self.cx.pool_size().max(FEW) => {
                 PostgresTrouble::PoolBound
             }
             _ => return None,

@@ -89,6 +89,7 @@ pub(super) struct Upkeep {
     /// When it was last seen to have a session, and its count of joins then.
     used: (Moment, usize),
     window: Moment,
+    counted: Moment,
 }
 
 impl Upkeep {
@@ -102,6 +103,7 @@ impl Upkeep {
             version: None,
             used: (now, 0),
             window: now,
+            counted: Moment::ZERO,
         }
     }
 
@@ -111,6 +113,7 @@ impl Upkeep {
         loop {
             self.follow_snapshot();
             self.note_use(wheel.now());
+            self.count_room().await;
             let kept = self.kept().await;
             self.sweep(kept, wheel.now());
             if self.ends() {
@@ -168,6 +171,18 @@ impl Upkeep {
             self.pool.joins.store(0, Relaxed);
             self.pool.statistics.sample(now);
         }
+    }
+
+    /// Keeps up with the server's free connections while the pool has pinned sessions.
+    async fn count_room(&mut self) -> Option<()> {
+        let (served, now) = (self.served.as_ref()?, self.worker.tools.wheel.recent());
+        if self.pool.pins.count() > 0 && now.since(self.counted) >= SURVEY {
+            self.counted = now;
+            let counting = Box::pin(served.cluster.free_postgres_connections(served.index));
+            let free = timeout(2 * SURVEY, counting).await.ok()??;
+            self.pools.note_room(&self.pool, free);
+        }
+        Some(())
     }
 
     /// The pools of a cluster share their surveys.

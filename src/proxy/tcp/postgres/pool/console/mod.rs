@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use self::views::Views;
 use crate::tcp::ConnectionCx;
 use crate::tcp::postgres::login::{self, Proof, Secret};
-use crate::tcp::postgres::server::LoginError;
+use crate::tcp::postgres::server::{ACCEPTED, LoginError};
 use crate::tcp::postgres::{AUTHENTICATION_OK, LOGIN, NOT_ALLOWED, Refusal, STOPPING, Socket, cluster_of};
 use bellwether_cluster::Cluster;
 
@@ -119,8 +119,8 @@ impl ConnectionCx {
 
     async fn check_console_password(&self, cluster: &Cluster, client: &mut Socket) -> Result<(), Refusal> {
         let role = self.login.as_deref().map_or("", |[role, _]| role);
-        let secret = match self.written_password() {
-            Some(password) => Secret::Password(password),
+        let secret = match (self.written_password()).and_then(|entry| Secret::written(&entry, ACCEPTED)) {
+            Some(secret) => secret,
             None => {
                 let stored = cluster
                     .postgres_login_verifier(role, self.worker.tools.wheel.now())

@@ -11,7 +11,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use bellwether_core::Moment;
 
-use super::super::statistics::{Total, Totals};
+use super::super::statistics::Totals;
 use super::super::{Facts, Pools, SharedPool};
 use super::COMPATIBLE;
 use super::table::Type::{Integer, Numeric, Text};
@@ -98,13 +98,9 @@ impl<'a> Views<'a> {
     pub(super) fn show(&self, name: &str) -> Option<Table> {
         Some(match name {
             "pools" => self.show_pools(),
-            "stats" => self.show_statistics(
-                &format!("{TOTALS} {AVERAGES} total_requests"),
-                |totals, averages| {
-                    // The exporter of Debian 12 still needs the last of these columns.
-                    [&totals[..], &averages, &[totals[Total::Queries as usize]]].concat()
-                },
-            ),
+            "stats" => self.show_statistics(&format!("{TOTALS} {AVERAGES}"), |totals, averages| {
+                [totals, averages].concat()
+            }),
             "stats_totals" => self.show_statistics(EITHER, |totals, _| totals.into()),
             "stats_averages" => self.show_statistics(EITHER, |_, averages| averages.into()),
             "clients" => self.show_clients(),
@@ -165,7 +161,7 @@ impl<'a> Views<'a> {
                 pool.connections(),
                 pool.state.lock().count() + pool.outside.load(Relaxed),
             );
-            let lent = open.iter().filter(|facts| facts.is_lent.load(Relaxed)).count();
+            let lent = open.iter().filter(|facts| facts.is_active.load(Relaxed)).count();
             counts.lent += lent;
             counts.free += open.len() - lent;
             counts.opening += places.saturating_sub(open.len());
@@ -268,7 +264,7 @@ impl<'a> Views<'a> {
             kind: 'S',
             role: &pool.key.role,
             database: &pool.key.database,
-            state: if facts.is_lent.load(Relaxed) {
+            state: if facts.is_active.load(Relaxed) {
                 "active"
             } else {
                 "idle"
