@@ -28,6 +28,7 @@ use super::active_breaker::ActiveBreaker;
 use super::http2_support::Http2Support;
 use super::last_failure::LastFailure;
 use super::liveness::Watched;
+use super::load_query::LoadReporting;
 use super::pool::EndpointConnections;
 use bellwether_consistency::group::writing_reads::ReplicaCredit;
 use bellwether_net::SocketAddress;
@@ -91,6 +92,7 @@ pub struct EndpointState {
     pub id: u64,
     /// Requests in flight, latency and success rate.
     pub load: Load,
+    pub(super) load_reporting: LoadReporting,
     /// Opinions of all sources on the endpoint, and the availability that follows from them. Set them with
     /// [`Cluster::say`](super::Cluster::say), which also reports the change.
     pub arbiter: Arbiter,
@@ -219,6 +221,7 @@ impl EndpointState {
             recent: Recent::new(),
             checks: Mutex::default(),
             standby: Standby::default(),
+            load_reporting: LoadReporting::default(),
             checks_need_http2: AtomicBool::new(false),
             beats: LazyLock::default(),
             watched: LazyLock::default(),

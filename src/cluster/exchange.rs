@@ -267,6 +267,18 @@ impl Checkout {
         }
     }
 
+    /// Keeps a connection on which the endpoint has reported its load, and returns any other to its pool.
+    pub(crate) fn if_it_reports_load(self) -> Option<Self> {
+        match self.lease {
+            PooledConnection::Http1(connection, ticket) if !ticket.reports_load() => {
+                ticket.finish(Some(connection));
+                None
+            }
+            PooledConnection::Http2(_, ref counted) if !counted.reports_load() => None,
+            _ => Some(self),
+        }
+    }
+
     /// True if the connection speaks HTTP/2.
     pub fn is_http2(&self) -> bool {
         matches!(self.lease, PooledConnection::Http2(..))
@@ -315,6 +327,15 @@ impl Exchange {
     pub fn close_afterwards(&mut self) {
         if let ExchangeKind::Http1 { ticket, .. } = &mut self.kind {
             ticket.is_last = true;
+        }
+    }
+
+    /// Notes whether the endpoint reports its load on this connection.
+    pub(crate) fn set_reports_load(&mut self, reports: bool) {
+        match &mut self.kind {
+            ExchangeKind::Http1 { ticket, .. } => ticket.set_reports_load(reports),
+            ExchangeKind::Http2 { counted, .. } => counted.set_reports_load(reports),
+            ExchangeKind::Done => {}
         }
     }
 

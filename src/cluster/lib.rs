@@ -21,6 +21,7 @@ pub mod heartbeat;
 mod http2_support;
 pub mod last_failure;
 mod liveness;
+pub mod load_query;
 mod mesh;
 pub mod outliers;
 mod overload;
@@ -43,7 +44,7 @@ use std::sync::atomic::Ordering;
 use bellwether_consistency::group::{Member, Operation, Set};
 use bellwether_core::adaptive::{LimitSample, Readings};
 use bellwether_core::arbiter::{Availability, OpinionSource};
-use bellwether_core::balance::{Balancer, Load};
+use bellwether_core::balance::{BalancePolicy, Balancer, Load};
 use bellwether_core::breaker::AdmissionForecast;
 use bellwether_core::budget::Budget;
 use bellwether_core::ejection::Probe;
@@ -136,6 +137,12 @@ impl Ask<'_> {
 }
 
 impl Cluster {
+    /// True if endpoints are asked to report their load.
+    #[inline]
+    pub fn wants_load_reports(&self) -> bool {
+        self.balancer.policy() == BalancePolicy::LeastLoaded && self.endpoints.len() > 1
+    }
+
     /// True if requests may have to wait for a place in this cluster.
     #[inline]
     pub fn is_limited(&self) -> bool {
@@ -358,14 +365,7 @@ impl Cluster {
         {
             needs.probing = Probing::WhenDue;
         }
-        let candidates = ClusterCandidates {
-            cluster: self,
-            ask,
-            operation,
-            now,
-            // Ordering: Relaxed; a hint that the next tick sets right.
-            guard: ask.guard.filter(|_| self.state.any_shut.load(Ordering::Relaxed)),
-        };
+        let candidates = self.candidates(operation, ask, now);
         let panic = self.settings.panic.as_ref();
         let picked = pick::pick(&self.balancer, &candidates, panic, needs, now, rng)?;
         Ok(Picked {
@@ -376,6 +376,23 @@ impl Cluster {
             },
             seat: picked.place,
         })
+    }
+
+    #[inline]
+    fn candidates<'a>(
+        &'a self,
+        operation: Operation,
+        ask: &'a Ask<'a>,
+        now: Moment,
+    ) -> ClusterCandidates<'a> {
+        ClusterCandidates {
+            cluster: self,
+            ask,
+            operation,
+            now,
+            // Ordering: Relaxed; a hint that the next tick sets right.
+            guard: ask.guard.filter(|_| self.state.any_shut.load(Ordering::Relaxed)),
+        }
     }
 
     /// True if a request could go to an endpoint other than `index` that it has not tried and that accepts connections.

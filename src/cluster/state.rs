@@ -8,6 +8,7 @@ use bellwether_core::adaptive::Adaptive;
 use bellwether_core::breaker::BreakerPair;
 use bellwether_core::budget::{self, Budget};
 use bellwether_core::limit::{Places, Unseated};
+use bellwether_core::occupancy::Recommendations;
 use bellwether_core::outlier::OutlierDetector;
 use bellwether_core::pages::QuickPages;
 use bellwether_core::panic::Panic;
@@ -26,6 +27,7 @@ pub struct ClusterState {
     pub(super) bulkhead: LazyLock<Box<bellwether_core::bulkhead::Bulkhead>>,
     pub(super) latest_limits: super::gate::LatestLimits,
     pub(super) last_pass: LastPass,
+    pub(super) recommendations: Recommendations,
     pub(super) postgres: LazyLock<Arc<crate::postgres::Shared>>,
     pub(super) adaptive: OnceLock<Box<Adaptive>>,
     pub(super) outlier_detector: OutlierDetector,

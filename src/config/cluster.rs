@@ -20,8 +20,8 @@ use super::units::{
 
 words! {
     for BalancePolicy: "load-balancing policy", "policies" {
-        PeakEwma = "peak_ewma", LeastRequest = "least_request", RoundRobin = "round_robin", Random = "random",
-        RingHash = "ring_hash", Maglev = "maglev",
+        PeakEwma = "peak_ewma", LeastLoaded = "least_loaded", LeastRequest = "least_request", RoundRobin = "round_robin",
+        Random = "random", RingHash = "ring_hash", Maglev = "maglev",
     }
 }
 words! {
@@ -281,7 +281,7 @@ object! {
 object! {
     /// [Load balancing](resilience.md#load-balancing) chooses an endpoint for each request. As a shorthand, you can give just the value of `policy`.
     LoadBalancing = "load_balancing", short policy {
-        /// The algorithm. `peak_ewma` takes turns but avoids an endpoint that is clearly slower, busier or less reliable than the others, and `ring_hash` and `maglev` are consistent hashing. If `endpoints` have weights, the default becomes `round_robin`.
+        /// The algorithm. `peak_ewma` chooses the endpoint with the fewest requests in flight, but avoids one that is clearly slower or less reliable. [`least_loaded`](load-balancing.md) does the same with the requests of all callers, and `ring_hash` and `maglev` are consistent hashing. If `endpoints` have weights, the default becomes `round_robin`.
         policy: Sp<BalancePolicy> = "peak_ewma" for tenants;
         /// The request attributes to hash, such as `client_ip`, which `ring_hash` and `maglev` require. Requests that have none of them are spread evenly.
         hash_on: Option<Sp<Many<HashKey>>> = none for tenants;

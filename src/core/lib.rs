@@ -13,7 +13,8 @@
 //! Reading order:
 //! * [`moment`], [`rng`], [`reason`], [`outcome`], [`blame`] and [`operation`] are the vocabulary; [`deadline`] and
 //!   [`slow_start`] are small.
-//! * [`balance`] picks endpoints. [`turn`] applies the time limits of an exchange.
+//! * [`balance`] picks endpoints, also by the [`occupancy`] that they report.
+//!   [`turn`] applies the time limits of an exchange.
 //! * [`limit`], [`adaptive`], [`shed`] and [`rate`] make requests wait or refuse them, and [`breaker`] stops requests to
 //!   a failing service. [`overload`] limits the requests to a service that has more than it can answer in time. `fair` and
 //!   `bulkhead` keep one operation or caller from taking all slots of a limit.
@@ -53,6 +54,7 @@ pub mod memory;
 pub mod mode;
 pub mod moment;
 mod named;
+pub mod occupancy;
 pub mod operation;
 pub mod outcome;
 pub mod outlier;

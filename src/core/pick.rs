@@ -176,6 +176,8 @@ pub struct AttemptNeeds {
     /// True if the request has no attempt to spare: endpoints that have just failed for others come last among those in
     /// service.
     pub avoids_failing: bool,
+    /// Endpoint that was [chosen by reported load](Balancer::least_loaded). It takes the place of the balancer's pick if it is eligible.
+    pub chosen: Option<u32>,
 }
 
 impl AttemptNeeds {
@@ -187,6 +189,7 @@ impl AttemptNeeds {
             probing: Probing::Never,
             reach: Preference::InService,
             avoids_failing: false,
+            chosen: None,
         }
     }
 }
@@ -319,6 +322,18 @@ pub fn pick<C: Candidates>(
         Some(picked) if candidates.may_be_due() => Ok(serving.rival_of(picked.index, rng).unwrap_or(picked)),
         Some(picked) => Ok(picked),
         None => widen(serving, balancer, rng),
+    }
+}
+
+/// The candidates as the balancer sees them for an attempt that goes to an endpoint in service.
+pub fn in_service<C: Candidates>(candidates: &C, wish: AttemptNeeds, now: Moment) -> impl Members {
+    Serving {
+        candidates,
+        now,
+        wish,
+        asks_all: false,
+        spares_unhealthy: false,
+        reach: Preference::InService,
     }
 }
 
@@ -520,7 +535,10 @@ impl<C: Candidates> Serving<'_, C> {
 
     fn pick(&self, balancer: &Balancer, rng: &mut Prng) -> Option<PickedMember<C::Probe, C::Place>> {
         (0..RACES).find_map(|_| {
-            let index = balancer.pick(self, self.wish.hash, self.now, rng)?;
+            let index = match self.wish.chosen {
+                Some(chosen) if self.eligible(chosen as usize) => chosen as usize,
+                _ => balancer.pick(self, self.wish.hash, self.now, rng)?,
+            };
             let mut picked = self.seated(index)?;
             if let PickReason::Panic = picked.role
                 && let Some(probe) = self.candidates.try_early(index, self.now, rng)
@@ -720,6 +738,7 @@ mod tests {
                     Preference::Unreachable
                 },
                 avoids_failing: false,
+                chosen: None,
             };
             self.noticed = panic.threshold > 0.0 && census(self).is_panic(panic);
             let picked = pick(&self.balancer, self, Some(panic), wish, at(now), &mut rng)?;
@@ -1025,6 +1044,7 @@ mod tests {
             probing: Probing::Never,
             reach: Preference::Unreachable,
             avoids_failing: false,
+            chosen: None,
         };
         let picked = pick(&cluster.balancer, &cluster, None, wish, at(1), &mut rng);
         assert_eq!(picked.map(|picked| picked.index).ok(), Some(2));

@@ -438,6 +438,7 @@ impl<'p> RetryState<'p> {
                 _ => Preference::Unreachable,
             },
             avoids_failing: !self.is_first || self.is_probe,
+            chosen: None,
         }
     }
 

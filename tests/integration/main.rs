@@ -70,6 +70,7 @@ mod late_uploads;
 mod leader_members;
 mod leaders;
 mod leaders_seen;
+mod least_loaded;
 mod library;
 mod lifecycle;
 mod limits;

@@ -175,6 +175,15 @@ class Sticky(Feature):
         return call.has_cookies
 
 
+class LeastLoaded(Feature):
+    """Each server plays its own sidecar, and always recommends queries."""
+
+    name = "least_loaded"
+
+    def configure(self, site):
+        site.cluster["load_balancing"] = "least_loaded"
+
+
 class Hedge(Feature):
     name = "hedge"
 

@@ -153,6 +153,7 @@ class Connection(asyncio.Protocol):
     def __init__(self, server):
         self.server = server
         self.buffer = bytearray()
+        self.reports_load = False
         self.working = server.site.working[server.cluster]
         self.awaited = server.site.awaited[server.cluster]
 
@@ -176,10 +177,11 @@ class Connection(asyncio.Protocol):
         self.buffer += data
         if message := take_message(self.buffer):
             (method, path, _), headers, _ = message
+            self.reports_load = "x-bellwether-load" in headers
             if "x-call" in headers:
                 self.begin(method, path, headers)
             elif self.server.state is not State.FROZEN:
-                self.respond(*self.server.probe(path))
+                self.respond(*((200, "") if method == "OPTIONS" else self.server.probe(path)))
 
     def begin(self, method, path, headers):
         server = self.server
@@ -220,5 +222,7 @@ class Connection(asyncio.Protocol):
             headers = "connection: upgrade\r\nupgrade: websocket\r\nsec-websocket-accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo="
         else:
             headers = f"content-length: {len(body)}" + (f"\r\ncache-control: public, max-age={max_age}" if max_age else "")
+        if self.reports_load:
+            headers += f"\r\nx-bellwether-load: {len(self.server.connections & self.awaited)};queue"
         if not self.transport.is_closing():
             self.transport.write(f"HTTP/1.1 {status} -\r\nx-server: {self.server.name}\r\n{headers}\r\n\r\n{body}".encode())

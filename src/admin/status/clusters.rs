@@ -9,7 +9,6 @@ use bellwether_consistency::group::{
 };
 use bellwether_core::Moment;
 use bellwether_core::arbiter::{Ground, Opinion, OpinionSource};
-use bellwether_core::balance::BalancePolicy;
 use bellwether_core::breaker::BreakerState;
 use bellwether_core::status::{
     EndpointAttempts, Finding, PRESENT, endpoints_disagree, endpoints_fail, suspect_lost_data,
@@ -155,7 +154,7 @@ pub(super) fn add_failing_endpoints(findings: &mut Vec<Finding>, agenda: &Agenda
                 still_fails: stats.has_record(settings, now),
             })
         });
-        let is_avoided = cluster.balancer.policy() == BalancePolicy::PeakEwma;
+        let is_avoided = cluster.balancer.policy().avoids_failures();
         let Some(mut finding) = endpoints_fail(&cluster.name, &attempts.collect::<Vec<_>>(), is_avoided)
         else {
             continue;

@@ -98,7 +98,7 @@ impl<'a> Shares<'a> {
     fn measured_reason(&self, endpoint: &Endpoint, busiest: &Endpoint) -> Option<String> {
         if !matches!(
             self.cluster.balancer.policy(),
-            BalancePolicy::PeakEwma | BalancePolicy::LeastRequest
+            BalancePolicy::PeakEwma | BalancePolicy::LeastLoaded | BalancePolicy::LeastRequest
         ) {
             return None;
         }

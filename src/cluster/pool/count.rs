@@ -57,6 +57,8 @@ pub(super) struct OpenConnection {
     further_streams: u32,
     is_kept: bool,
     is_unanswered: bool,
+    /// True if the last response had a report of the endpoint's load, so that a query is safe to send.
+    pub(super) reports_load: bool,
     /// None without TLS.
     pub(super) trust: Option<Box<EndpointTrust>>,
     /// The endpoint's drill when the connection was opened. The connection is reused only while that stays the same.
@@ -87,6 +89,7 @@ impl OpenConnection {
             further_streams: 0,
             is_kept: false,
             is_unanswered: false,
+            reports_load: false,
             trust: None,
             drill: endpoint.drill.setting(),
         })

@@ -228,6 +228,14 @@ impl PoolTicket {
         }
     }
 
+    pub(crate) const fn reports_load(&self) -> bool {
+        self.guard.reports_load
+    }
+
+    pub(crate) const fn set_reports_load(&mut self, reports: bool) {
+        self.guard.reports_load = reports;
+    }
+
     /// Takes the endpoint's own idle timeout (`keep-alive: timeout=N`, seconds).
     pub(crate) fn endpoint_says(&self, seconds: u64) {
         self.guard.endpoint.idle.says(seconds);

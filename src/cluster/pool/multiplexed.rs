@@ -91,6 +91,14 @@ impl StreamLease {
     pub(crate) fn blame(&self) -> bool {
         !self.0.is_blamed.swap(true, Ordering::Relaxed)
     }
+
+    pub(crate) fn reports_load(&self) -> bool {
+        self.0.guard.lock().reports_load
+    }
+
+    pub(crate) fn set_reports_load(&self, reports: bool) {
+        self.0.guard.lock().reports_load = reports;
+    }
 }
 
 impl Drop for StreamLease {

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use bellwether_core::balance::BalancePolicy;
 use bellwether_core::outlier::Cap;
 
 use crate::cluster::{Cluster, OutlierDetection};
@@ -167,10 +166,10 @@ fn heartbeat(cluster: &Cluster, found: &mut Found) {
 
 fn weights(cluster: &Cluster, found: &mut Found) {
     let policy = &cluster.load_balancing.policy;
-    if policy.value == BalancePolicy::PeakEwma && cluster.has_different_weights() {
+    if policy.value.avoids_failures() && cluster.has_different_weights() {
         found.add(
             policy.span,
-            "weights do not give exact traffic shares with `peak_ewma`",
+            "weights do not give exact traffic shares with `peak_ewma` or `least_loaded`",
             "a faster endpoint can get up to twice its share; round_robin follows the weights exactly",
         );
     }

@@ -1,12 +1,13 @@
 //! Load: the recent results of an endpoint, from which the cost of its next request is estimated.
 //!
 //! There is one per endpoint, shared by all workers, and alive across reloads, because a renamed endpoint is not faster.
-//! It is written twice per attempt and read twice per pick, so it is atomics and no lock.
+//! It is written twice per attempt and read by every pick, so it is atomics and no lock.
 //!
 //! * *In flight*: attempts begun and not ended. Exact; all workers count together.
 //! * *Estimate*: the peak EWMA of response times. A slower sample counts in full, but a far slower one only if the one
 //!   before was so too: one slow response is one sample. Faster ones lower the estimate step by step. Successes feed it; a
 //!   failure may raise it and never lowers it, or an endpoint that fails at once would look fast and swallow the traffic.
+//! * *Latest*: the last four response times. One slow request says little about its endpoint, but four in a row do.
 //! * *Silence*: while attempts wait for a response and none comes, the time since the last one is a lower bound of the
 //!   next. Without it an endpoint that hangs looks as fast as it was until its first request times out, and a second's
 //!   worth of requests is lost to it. An attempt whose content is still coming waits for its client, not for the endpoint
@@ -41,6 +42,8 @@ pub struct Load {
     /// Estimate in seconds as the bits of an `f32` (upper half), and its tick (lower half); `UNKNOWN` before the first
     /// sample. The sign is [`DOUBTED`].
     estimate: AtomicU64,
+    /// The last four response times in milliseconds, 16 bits each; zero where there is none yet.
+    latest: AtomicU64,
     /// Start of the latest attempt, in nanoseconds.
     picked: AtomicU64,
     picks: AtomicU64,
@@ -84,6 +87,7 @@ impl Load {
             tunnels: AtomicU32::new(0),
             success: AtomicU64::new(FAULTLESS),
             estimate: AtomicU64::new(UNKNOWN),
+            latest: AtomicU64::new(0),
             picked: AtomicU64::new(0),
             picks: AtomicU64::new(0),
             waiting: AtomicU32::new(0),
@@ -120,6 +124,7 @@ impl Load {
             && value >= 0.0
         {
             load.estimate = AtomicU64::new(pack(value, tick(now.minus(age))));
+            load.latest = AtomicU64::new(u64::from((value * 1000.0) as u16) * EACH_OF_FOUR);
         }
         if saved.success < 1.0 && saved.success.is_finite() {
             load.success = AtomicU64::new(pack(saved.success.max(0.0), tick(now)));
@@ -186,6 +191,7 @@ impl Load {
     pub fn forget(&self) {
         // Ordering: Relaxed; lone values.
         self.estimate.store(UNKNOWN, Ordering::Relaxed);
+        self.latest.store(0, Ordering::Relaxed);
         self.success.store(FAULTLESS, Ordering::Relaxed);
         self.errors.store(0, Ordering::Relaxed);
     }
@@ -372,6 +378,13 @@ impl Load {
             .saturating_sub(self.tunnels.load(Ordering::Relaxed))
     }
 
+    /// Like [`Load::requests`], but responses that have begun count only once for each doubling. A few may each occupy a worker, whereas
+    /// hundreds are mostly idle streams, and a new endpoint without any would get every request until it had as long a queue.
+    pub(super) fn busyness(&self) -> u32 {
+        let waiting = self.waiting();
+        waiting + self.requests().saturating_sub(waiting).bit_width()
+    }
+
     /// Number of attempts that wait for the head of a response.
     #[must_use]
     pub fn waiting(&self) -> u32 {
@@ -426,9 +439,7 @@ impl Load {
             false => MEMORY.as_secs_f32(),
         };
         let pause = (silence / 4.0).clamp(least, MEMORY.as_secs_f32());
-        // Ordering: Relaxed; a lone value.
-        let picked = Moment::from_nanos(self.picked.load(Ordering::Relaxed));
-        let is_due = now.since(picked).as_secs_f32().min(silence) >= pause.max(3.0 * usual);
+        let is_due = self.since_picked(now).min(silence) >= pause.max(3.0 * usual);
         if is_due && is_busy {
             self.workers.fetch_min(waiting, Ordering::Relaxed);
         }
@@ -467,6 +478,19 @@ impl Load {
         Some(decayed.max(FLOOR))
     }
 
+    /// Shortest of the last four response times, in seconds.
+    pub(super) fn quickest(&self) -> f32 {
+        // Ordering: Relaxed; a pick is a guess anyway.
+        f32::from(least_of_four(self.latest.load(Ordering::Relaxed))) / 1000.0
+    }
+
+    /// Time in seconds since the latest attempt began.
+    pub(super) fn since_picked(&self, now: Moment) -> f32 {
+        // Ordering: Relaxed; a lone value.
+        let picked = Moment::from_nanos(self.picked.load(Ordering::Relaxed));
+        now.since(picked).as_secs_f32()
+    }
+
     /// Estimate after the last sample, in seconds.
     #[cfg(test)]
     fn last_estimate(&self) -> Option<f32> {
@@ -494,6 +518,20 @@ impl Load {
 
     fn observe(&self, rtt: Duration, now: Moment, observation: SampleEffect) {
         let rtt = rtt.as_secs_f32();
+        let millis = (rtt * 1000.0) as u16;
+        // Ordering: Relaxed; a sample that loses a race is lost.
+        let latest = self.latest.load(Ordering::Relaxed);
+        match observation {
+            SampleEffect::Typical => self
+                .latest
+                .store(latest << 16 | u64::from(millis), Ordering::Relaxed),
+            // Time that was spent in vain needs no confirmation.
+            SampleEffect::OnlyIfSlower if millis > least_of_four(latest) => {
+                self.latest
+                    .store(u64::from(millis) * EACH_OF_FOUR, Ordering::Relaxed);
+            }
+            SampleEffect::OnlyIfSlower => {}
+        }
         let now = tick(now);
         let mut word = self.estimate.load(Ordering::Relaxed);
         // Ordering: Relaxed; the word is complete in itself.
@@ -546,6 +584,11 @@ fn observed(word: u64, rtt: f32, now: u32, observation: SampleEffect) -> Option<
     }
     let kept = kept(stamp, now).min(MOST_KEPT);
     Some(pack(value * kept + rtt * (1.0 - kept), now))
+}
+
+fn least_of_four(word: u64) -> u16 {
+    let part = |shift: u32| (word >> shift) as u16;
+    part(0).min(part(16)).min(part(32)).min(part(48))
 }
 
 /// Share of an old value that remains between two ticks.
@@ -604,6 +647,9 @@ const NEVER_ANSWERED: u32 = 1 << 30;
 /// Shortest time in seconds between two requests that test a silent endpoint. It is above [`FIRST_LOOK`], so that a slow
 /// page can explain the silence first.
 const SOONEST_SAMPLE: f32 = 0.28;
+
+/// Factor that repeats 16 bits four times.
+const EACH_OF_FOUR: u64 = 0x0001_0001_0001_0001;
 
 /// Share of successes of an endpoint without recent failures.
 const FAULTLESS: u64 = pack(1.0, 0);

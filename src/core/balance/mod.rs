@@ -12,7 +12,7 @@
 //! * if any member is eligible, one is picked;
 //! * equal seeds and members give equal picks.
 //!
-//! The usual pick compares two members and costs the same for 3 and for 3000; only when most of a tier is ineligible are
+//! A pick compares at most 32 members, also of 3000; only when most of a tier is ineligible are
 //! all of its members checked.
 
 mod bound;
@@ -31,7 +31,7 @@ pub use zone::ZoneSide;
 use self::{
     bound::LoadBound,
     maglev::Maglev,
-    peak_ewma::{Cost, Typical},
+    peak_ewma::{Comparison, Typical},
     ring::HashRing,
     round_robin::RoundRobin,
     tier::Tier,
@@ -46,11 +46,13 @@ pub enum BalancePolicy {
     RoundRobin,
     /// A random member, by weight.
     Random,
-    /// The less busy of two random members.
+    /// The member with the fewest requests in flight.
     LeastRequest,
-    /// Members in turn, except for one that is clearly slower, busier or less reliable than another.
+    /// The least busy member that is not clearly slower or less reliable than another; in turn among equals.
     #[default]
     PeakEwma,
+    /// Like [`Self::PeakEwma`], but by the requests of all callers where members report them ([`Balancer::least_loaded`]).
+    LeastLoaded,
     /// The member next to the hash of the request on a circle; moves the fewest keys when members change.
     RingHash,
     /// The member that a table gives for the hash of the request; more even than a ring.
@@ -66,9 +68,16 @@ impl BalancePolicy {
             Self::Random => "random",
             Self::LeastRequest => "least_request",
             Self::PeakEwma => "peak_ewma",
+            Self::LeastLoaded => "least_loaded",
             Self::RingHash => "ring_hash",
             Self::Maglev => "maglev",
         }
+    }
+
+    /// True if the policy takes requests from a member that is slow or fails.
+    #[must_use]
+    pub const fn avoids_failures(self) -> bool {
+        matches!(self, Self::PeakEwma | Self::LeastLoaded)
     }
 
     /// True if the policy chooses by the hash of the request, so that one must be given.
@@ -76,7 +85,9 @@ impl BalancePolicy {
     pub const fn is_hashing(self) -> bool {
         match self {
             Self::RingHash | Self::Maglev => true,
-            Self::RoundRobin | Self::Random | Self::LeastRequest | Self::PeakEwma => false,
+            Self::RoundRobin | Self::Random | Self::LeastRequest | Self::PeakEwma | Self::LeastLoaded => {
+                false
+            }
         }
     }
 }
@@ -269,18 +280,72 @@ impl Balancer {
         }
         None
     }
+
+    /// The member that [`Balancer::pick`] gives, followed by those that may take the request from it if they report less load.
+    #[must_use]
+    pub fn shortlist(&self, members: &impl Members, now: Moment, rng: &mut Prng) -> Vec<usize> {
+        let Some(first) = self.pick(members, None, now, rng) else {
+            return Vec::new();
+        };
+        let mut list = vec![first];
+        if let Some((group, slot)) = self.find(first)
+            && group.tier.len() > 1
+        {
+            let rivals = group.tier.rivals(slot, members, now, rng);
+            list.extend(
+                (rivals.map(|slot| group.tier.member(slot))).filter(|index| members.eligible(*index)),
+            );
+        }
+        list
+    }
+
+    /// Chooses from a [shortlist](Self::shortlist) by the requests in flight that its members have reported. Without a report of its
+    /// own, `first` keeps the request, so that a member which cannot report gets neither more nor less than its share.
+    #[must_use]
+    pub fn least_loaded(
+        &self,
+        first: usize,
+        reports: &[(usize, u32)],
+        members: &impl Members,
+        now: Moment,
+        rng: &mut Prng,
+    ) -> usize {
+        let own = reports.iter().find(|(index, _)| *index == first);
+        let (Some((BalancedGroup { tier, method }, slot)), Some(&(_, requests))) = (self.find(first), own)
+        else {
+            return first;
+        };
+        let PolicyState::PeakEwma(_, typical) = method else {
+            return first;
+        };
+        let standard = typical.get(tier, members, now, rng);
+        let comparison = Comparison::new(tier, slot, requests, members, standard, now);
+        let rivals = (reports.iter().filter(|(index, _)| *index != first))
+            .filter_map(|&(index, requests)| Some((tier.slot_of(index)?, requests)));
+        let cost = |load: &Load, requests| comparison.cost(load, requests);
+        tier.member(tier.challenge(slot, comparison.limit(), rivals, members, now, cost))
+    }
+
+    /// The group of a member, and its slot there.
+    fn find(&self, index: usize) -> Option<(&BalancedGroup, usize)> {
+        let mut groups = self.levels.iter().flat_map(PriorityMembers::groups);
+        groups.find_map(|group| Some((group, group.tier.slot_of(index)?)))
+    }
 }
 
 impl PriorityMembers {
+    fn groups(&self) -> impl Iterator<Item = &BalancedGroup> {
+        let (first, second) = match self {
+            Self::Together(group) => (group, None),
+            Self::Apart { here, elsewhere, .. } => (here, Some(elsewhere)),
+        };
+        std::iter::once(first).chain(second)
+    }
+
     #[cold]
     fn has_busy(&self, members: &impl Members) -> bool {
-        let has = |group: &BalancedGroup| {
-            (0..group.tier.len()).any(|slot| members.is_busy(group.tier.member(slot)))
-        };
-        match self {
-            Self::Together(group) => has(group),
-            Self::Apart { here, elsewhere, .. } => has(here) || has(elsewhere),
-        }
+        self.groups()
+            .any(|group| (0..group.tier.len()).any(|slot| members.is_busy(group.tier.member(slot))))
     }
 }
 
@@ -315,7 +380,7 @@ impl PolicyState {
             BalancePolicy::RoundRobin => Self::RoundRobin(RoundRobin::new(tier, members, seed)),
             BalancePolicy::Random => Self::Random,
             BalancePolicy::LeastRequest => Self::LeastRequest,
-            BalancePolicy::PeakEwma => {
+            BalancePolicy::PeakEwma | BalancePolicy::LeastLoaded => {
                 Self::PeakEwma(RoundRobin::shuffled(tier, members, seed), Typical::new())
             }
             BalancePolicy::RingHash => Self::RingHash(HashRing::new(tier, members), LoadBound::new()),
@@ -339,23 +404,19 @@ impl PolicyState {
         match self {
             Self::RoundRobin(turns) => turns.pick(tier, members, now, rng),
             Self::Random => tier.random(members, now, rng),
-            Self::LeastRequest => {
-                let first = tier.random(members, now, rng)?;
-                // One request in flight is mostly chance, and following it would share a quiet cluster by chance instead of by weight.
-                let margin = if tier.is_uniform() { 1.0 } else { 0.5 };
-                let limit = margin * least_request::cost(tier.load(first, members), tier.weight(first));
-                Some(tier.challenge(first, members, now, rng, |load, weight| {
-                    least_request::cost(load, weight) / limit
-                }))
-            }
+            Self::LeastRequest => least_request::pick(tier, members, now, rng),
             Self::PeakEwma(turns, typical) => {
                 let first = turns.pick(tier, members, now, rng)?;
-                let typical = typical.get(tier, members, now, rng);
-                let cost = |load: &Load, weight| Cost::of(load, weight, typical, now);
-                let holder = cost(tier.load(first, members), tier.weight(first));
-                Some(tier.challenge(first, members, now, rng, |load, weight| {
-                    cost(load, weight).against(holder)
-                }))
+                let requests = |slot| tier.load(slot, members).busyness();
+                let standard = typical.get(tier, members, now, rng);
+                let comparison = Comparison::new(tier, first, requests(first), members, standard, now);
+                let limit = comparison.limit();
+                if limit <= 1.0 {
+                    return Some(first);
+                }
+                let rivals = (tier.rivals(first, members, now, rng)).map(|slot| (slot, requests(slot)));
+                let cost = |load: &Load, requests| comparison.cost(load, requests);
+                Some(tier.challenge(first, limit, rivals, members, now, cost))
             }
             Self::RingHash(ring, bound) => {
                 let key = hash.unwrap_or_else(|| rng.next_u64());

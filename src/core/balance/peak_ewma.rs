@@ -1,25 +1,18 @@
-//! Peak EWMA: members take turns, and one loses its turn only if it is clearly worse than another.
+//! Peak EWMA: least connections, except that a slow, failing or placeholder endpoint attracts no requests.
 //!
-//! The cost of one more request is `(max(estimate, silence) + common) * (in flight / weight + 1) / max(success, 0.05)^2`. The
-//! estimate is latency, the factor behind it the queue the request would join, and the division the *success discount*: an
-//! endpoint that fails half of its requests costs four times as much, one that fails all of them four hundred times. Without it
-//! the endpoint that fails fastest looks best and swallows the traffic. A fixed penalty per failure does that too, but blinds the
-//! latency signal for a minute after each one.
+//! Members take turns, and one keeps its turn unless another is cheaper, so a quiet cluster is shared equally. The cost of one more
+//! request is `(in flight / weight + 1) * slowness / success^2`. Between sound endpoints only the first factor differs.
 //!
-//! A challenger takes the request only if it costs less than half, and response times that are within a factor of two count as
-//! equal. Smaller differences are mostly chance. Following them gives one endpoint most of the requests for seconds at a time,
-//! which trips its rate limit while the cluster has room.
+//! *Slowness* is 1 unless each of the last four responses took more than twice the typical time, or the endpoint has been silent for
+//! that long. Response times differ more by request than by endpoint, and every idle endpoint that is avoided by chance makes a
+//! request wait at a busy one.
 //!
-//! An endpoint that clearly fails more often than a challenger that works has no such margin. It is not ejected while it serves most
-//! of its requests, so this is what keeps requests away from it while the others have room.
+//! The *success* factor counts only between endpoints that clearly differ. Without it the endpoint that fails fastest is always idle,
+//! and swallows the traffic. One that serves most of its requests is not ejected, so this is what keeps requests away from it while
+//! the others have room.
 //!
-//! No endpoint counts as faster than is typical, so a fast minority gets more requests only when the others are busier. Only one
-//! that is idle or clearly faster counts as less busy than is typical. One that responds at once may be serving only a placeholder
-//! page, so it does not, unless the others keep clients waiting and may need its help.
-//!
-//! *Common* is the same for all endpoints: a few milliseconds that nobody notices, the time that responses take after their head, and a multiple of a typical time
-//! that is long. Such times depend on the request and not on its endpoint, so the longer they are, the more the requests in
-//! flight decide alone.
+//! An endpoint that responds at once while the others do not may be serving only a placeholder page, so being idle wins it no request,
+//! unless the others keep clients waiting and may need its help.
 //!
 //! Weights are relative to the mean, so equal ones drop out of the formula. Unequal ones act in the number of
 //! turns and where load is: an endpoint of weight 3 may hold three times the requests before it looks as busy.
@@ -38,52 +31,111 @@ use std::{
 use super::{Load, Members, tier::Tier};
 use crate::{moment::Moment, rng::Prng};
 
-/// The parts of the cost of one more request on an endpoint.
+/// The comparison between the endpoint whose turn it is and its rivals.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Cost {
-    seconds: f32,
-    factor: f32,
-    /// Factor by which a challenger must be cheaper.
+pub(super) struct Comparison<'a> {
+    standard: Standard,
+    now: Moment,
     margin: f32,
+    /// The following are those of the endpoint whose turn it is.
+    load: &'a Load,
+    queue: f32,
+    slowness: f32,
     success: f32,
-    /// True if it is left to outlier detection, which needs a few more failures as evidence.
-    fails_most: bool,
 }
 
-impl Cost {
-    pub(super) fn of(
-        load: &Load,
-        weight: f32,
-        (typical, common, in_flight): (f32, f32, f32),
+impl<'a> Comparison<'a> {
+    /// The comparison for the slot `first`, which has `requests` in flight.
+    pub(super) fn new(
+        tier: &Tier,
+        first: usize,
+        requests: u32,
+        members: &'a impl Members,
+        standard: Standard,
         now: Moment,
     ) -> Self {
-        // An endpoint that has been silent for longer takes at least as long.
-        let silence = load.silence(now);
-        let estimate = load.estimate(now, typical / 2.0).unwrap_or(typical).max(silence);
-        let success = load.success(now).max(SUCCESS_FLOOR);
-        let own = load.requests() as f32 / weight;
-        let may_be_placeholder = estimate < AT_ONCE && typical < LONG;
-        let has_room = (own == 0.0 || CLEARLY * estimate < typical) && !may_be_placeholder;
-        let in_flight = if has_room { own } else { own.max(in_flight) };
-        let may_queue = common >= VERY_LONG || silence >= OCCUPIED;
+        let load = tier.load(first, members);
+        let (queue, slowness) = standard.judge(load, requests as f32 / tier.weight(first), now);
         Self {
-            seconds: estimate.max(typical) + common + UNNOTICED,
-            factor: (in_flight + 1.0) / (success * success),
-            margin: if may_queue { BUSIER } else { CLEARLY },
-            success,
-            fails_most: load.fails_most(),
+            standard,
+            now,
+            margin: tier.margin(),
+            load,
+            queue,
+            slowness,
+            success: load.success(now).max(SUCCESS_FLOOR),
         }
     }
 
-    /// Below 1 if this endpoint should take a request from the one whose turn it is.
-    pub(super) fn against(self, holder: Self) -> f32 {
-        let time = self.seconds / holder.seconds;
-        let is_similar = (1.0 / CLEARLY..=CLEARLY).contains(&time);
+    /// Cost below which a rival takes the request. No rival costs less than 1.
+    pub(super) fn limit(&self) -> f32 {
+        self.queue * self.slowness / (self.success * self.success)
+    }
+
+    pub(super) fn cost(&self, load: &Load, requests: f32) -> f32 {
+        let (mut queue, slowness) = self.standard.judge(load, requests, self.now);
+        if self.standard.may_be_placeholder(load, self.now) {
+            queue = queue.max(self.queue);
+        }
+        let own = load.success(self.now).max(SUCCESS_FLOOR);
         // After a common outage, all shares of successes rise together, and the one that is behind needs its turns to catch up.
-        let works = self.success >= FAILS_MORE;
-        let is_avoided = works && holder.success < FAILS_MORE * self.success && !holder.fails_most;
-        let margin = if is_avoided { 1.0 } else { holder.margin };
-        margin * self.factor / holder.factor * if is_similar { 1.0 } else { time }
+        // One that fails most requests is left to outlier detection, which needs a few more failures as evidence.
+        let is_avoided = own >= FAILS_MORE && self.success < FAILS_MORE * own && !self.load.fails_most();
+        let differs = is_avoided
+            || own < FAILS_MORE * self.success
+            || own * own > CLEARLY * self.success * self.success;
+        let success = if differs { own } else { self.success };
+        let margin = if is_avoided {
+            1.0
+        } else if self.load.has_more_errors_than(load) {
+            // The rival may be the one that is wrong, and requests never move the other way.
+            CLEARLY
+        } else {
+            self.margin
+        };
+        margin * queue * slowness / (success * success)
+    }
+}
+
+/// What is typical in a cluster, in seconds.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Standard {
+    /// Time until the head of a response.
+    time: f32,
+    /// Time that is the same at all endpoints: a few milliseconds that nobody notices, what responses take after their head, and a
+    /// multiple of a typical time that is [`LONG`].
+    common: f32,
+}
+
+impl Standard {
+    /// The length of the queue that a request would make at an endpoint, and the endpoint's slowness.
+    fn judge(self, load: &Load, requests: f32, now: Moment) -> (f32, f32) {
+        let relative = |seconds: f32| (seconds + self.common) / (self.time + self.common);
+        let silence = load.silence(now);
+        let mut slowness = (relative(silence) / CLEARLY).max(1.0);
+        let quickest = load.quickest();
+        if relative(quickest) > CLEARLY {
+            let estimate = load.estimate(now, self.time / 2.0).unwrap_or(self.time);
+            let time = relative(estimate.min(quickest));
+            if time > CLEARLY {
+                slowness = slowness.max(time);
+            }
+        }
+        // Of equally busy endpoints, the one that has worked longest is free first, unless its request is already overdue.
+        let tie = match requests {
+            0.0 => 0.0,
+            _ if silence > self.time => 0.5,
+            _ => 0.25 * (1.0 - load.since_picked(now) / self.time).max(0.0),
+        };
+        (requests + 1.0 + tie, slowness)
+    }
+
+    fn may_be_placeholder(self, load: &Load, now: Moment) -> bool {
+        let at_once = AT_ONCE.min(self.time / CLEARLY);
+        self.time < LONG
+            && load
+                .estimate(now, f32::INFINITY)
+                .is_some_and(|time| time < at_once)
     }
 }
 
@@ -94,8 +146,6 @@ pub(super) struct Typical {
     value: AtomicU32,
     /// The part of the cost that all members have in common, likewise.
     common: AtomicU32,
-    /// The median of the requests in flight for a member's weight, likewise.
-    in_flight: AtomicU32,
     /// Time at which the next pick updates the value, in nanoseconds.
     due: AtomicU64,
 }
@@ -109,20 +159,13 @@ impl Typical {
     pub(super) const fn new() -> Self {
         Self {
             value: AtomicU32::new(UNKNOWN.to_bits()),
-            common: AtomicU32::new(0),
-            in_flight: AtomicU32::new(0),
+            common: AtomicU32::new(UNNOTICED.to_bits()),
             due: AtomicU64::new(0),
         }
     }
 
-    /// Present value, the common part and the requests in flight, updated first if that is due.
-    pub(super) fn get(
-        &self,
-        tier: &Tier,
-        members: &impl Members,
-        now: Moment,
-        rng: &mut Prng,
-    ) -> (f32, f32, f32) {
+    /// Present values, updated first if that is due.
+    pub(super) fn get(&self, tier: &Tier, members: &impl Members, now: Moment, rng: &mut Prng) -> Standard {
         // Ordering: Relaxed; both are lone values, and one refresh more or less changes nothing. The exchange lets one
         // worker do the work.
         let due = self.due.load(Ordering::Relaxed);
@@ -132,32 +175,27 @@ impl Typical {
                 .due
                 .compare_exchange(due, next, Ordering::Relaxed, Ordering::Relaxed)
                 .is_ok()
-                && let Some((median, rest, in_flight)) = median(tier, members, self.rest(), now, rng)
+                && let Some((median, rest)) = median(tier, members, self.rest(), now, rng)
             {
                 self.value.store(median.to_bits(), Ordering::Relaxed);
-                let common = LONG_WEIGHT.mul_add((median - LONG).max(0.0), rest);
+                let common = LONG_WEIGHT.mul_add((median - LONG).max(0.0), rest + UNNOTICED);
                 self.common.store(common.to_bits(), Ordering::Relaxed);
-                self.in_flight.store(in_flight.to_bits(), Ordering::Relaxed);
             }
         }
         let read = |value: &AtomicU32| f32::from_bits(value.load(Ordering::Relaxed));
-        (read(&self.value), read(&self.common), read(&self.in_flight))
+        Standard {
+            time: read(&self.value),
+            common: read(&self.common),
+        }
     }
 }
 
-/// Median of the estimates of (a sample of) the eligible members, their mean [`Load::rest`], and the median of their requests in
-/// flight; `None` if none has an estimate.
+/// Median of the estimates of (a sample of) the eligible members, and their mean [`Load::rest`]; `None` if none has an estimate.
 ///
 /// The estimates count as they are *now*: with their original values, a majority that never gets requests would hold the
 /// median up and with it the level towards which it decays itself, and would never become attractive again.
-fn median(
-    tier: &Tier,
-    members: &impl Members,
-    rest: f32,
-    now: Moment,
-    rng: &mut Prng,
-) -> Option<(f32, f32, f32)> {
-    let (mut seen, mut in_flight) = ([0.0f32; SAMPLE], [0.0f32; SAMPLE]);
+fn median(tier: &Tier, members: &impl Members, rest: f32, now: Moment, rng: &mut Prng) -> Option<(f32, f32)> {
+    let mut seen = [0.0f32; SAMPLE];
     let (mut len, mut rests) = (0, 0.0);
     let start = rng.below(tier.len() as u32) as usize;
     for step in 0..tier.len().min(SAMPLE) {
@@ -167,7 +205,6 @@ fn median(
             && let Some(estimate) = members.load(member).estimate(now, rest)
         {
             seen[len] = estimate;
-            in_flight[len] = members.load(member).requests() as f32 / tier.weight(slot);
             len += 1;
             rests += members.load(member).rest();
         }
@@ -175,18 +212,12 @@ fn median(
     let middle = len.checked_sub(1)? / 2;
     // The lower one of two in the middle: an unknown endpoint beside two known ones would otherwise always look worse than
     // one of them.
-    let median = |values: &mut [f32]| *values[..len].select_nth_unstable_by(middle, f32::total_cmp).1;
-    Some((median(&mut seen), rests / len as f32, median(&mut in_flight)))
+    let median = *seen[..len].select_nth_unstable_by(middle, f32::total_cmp).1;
+    Some((median, rests / len as f32))
 }
 
 /// Factor beyond which one endpoint is clearly slower, or clearly more expensive, than another.
 const CLEARLY: f32 = 2.0;
-
-/// The smaller margin that applies where the common part is `VERY_LONG` seconds, or an endpoint has not responded for `OCCUPIED`
-/// seconds. A request that waits for a worker behind a slow one loses all that time, so one request more or less matters.
-const BUSIER: f32 = 1.25;
-const VERY_LONG: f32 = 1.0;
-const OCCUPIED: f32 = 0.1;
 
 /// Share of a challenger's successes below which an endpoint clearly fails more often.
 const FAILS_MORE: f32 = 0.9;
@@ -200,8 +231,8 @@ const UNNOTICED: f32 = 0.004;
 /// Assumed response time in seconds while no endpoint of the cluster has responded.
 const UNKNOWN: f32 = 0.03;
 
-/// Typical time in seconds above which responses are long, and the multiple of the excess that is common. A member that
-/// seems twice as slow by chance then costs a fifth more.
+/// Typical time in seconds above which responses are long, and the multiple of the excess that is common. Such times depend on the
+/// request and not on its endpoint, so the longer they are, the more the requests in flight decide alone.
 const LONG: f32 = 0.25;
 const LONG_WEIGHT: f32 = 4.0;
 

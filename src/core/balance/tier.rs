@@ -23,7 +23,7 @@ pub(super) struct Tier {
 }
 
 impl Tier {
-    /// The tier of the members at `indices`, whose weights are above zero; there is at least one.
+    /// The tier of the members at the ascending `indices`, whose weights are above zero; there is at least one.
     pub(super) fn new(specs: &[MemberSpec<'_>], indices: &[u32]) -> Self {
         let given: Vec<f64> = indices
             .iter()
@@ -49,6 +49,11 @@ impl Tier {
         self.members[slot] as usize
     }
 
+    /// Slot of the caller's index, if that member is in the tier.
+    pub(super) fn slot_of(&self, index: usize) -> Option<usize> {
+        self.members.binary_search(&(index as u32)).ok()
+    }
+
     /// Weight relative to the mean of the tier.
     pub(super) fn weight(&self, slot: usize) -> f32 {
         self.weights[slot]
@@ -61,6 +66,12 @@ impl Tier {
 
     pub(super) fn is_uniform(&self) -> bool {
         self.alias.is_none()
+    }
+
+    /// Factor by which a rival must be cheaper. One request in flight is mostly chance, and following it would share a quiet cluster
+    /// by chance instead of by weight.
+    pub(super) fn margin(&self) -> f32 {
+        if self.is_uniform() { 1.0 } else { 2.0 }
     }
 
     pub(super) fn load<'m>(&self, slot: usize, members: &'m impl Members) -> &'m Load {
@@ -122,43 +133,64 @@ impl Tier {
         chosen
     }
 
-    /// The slot `first`, unless a random challenger takes the request from it. Of three equal slots, both others challenge it.
+    /// Slots that may take a request from `first`: with equal weights all others, up to [`COMPARED`] of them from a random one on.
+    /// With unequal weights it is one draw by weight, so that no member gets more than twice its share.
+    pub(super) fn rivals<M: Members>(
+        &self,
+        first: usize,
+        members: &M,
+        now: Moment,
+        rng: &mut Prng,
+    ) -> impl Iterator<Item = usize> + use<M> {
+        let len = self.len();
+        let (start, count) = match self.is_uniform() {
+            // Not drawn from all slots, or the one after `first` would win twice as many ties.
+            true => (
+                (first + 1 + rng.below(len as u32 - 1) as usize),
+                len.min(COMPARED),
+            ),
+            false => (self.draw_taking(members, now, rng).unwrap_or(first), 1),
+        };
+        (start..start + count)
+            .map(move |slot| slot % len)
+            .filter(move |slot| *slot != first)
+    }
+
+    /// The cheapest of the rivals, each given with its requests in flight, if it costs less than `limit`; otherwise `first`.
     ///
-    /// `against` gives the cost of a challenger relative to the first, and one below 1 wins. As a floor, the first one keeps a
-    /// request that it needs as a sample ([`Load::needs_sample`]). Errors are quick, so a challenger that has more of them never wins.
+    /// `cost` gets the requests for the rival's weight, and returns at least one more than that, so busy rivals need no closer look.
+    /// As a floor, the first one keeps a request that it needs as a sample ([`Load::needs_sample`]). Errors are quick, so a rival that
+    /// has more of them never wins.
     pub(super) fn challenge(
         &self,
         first: usize,
+        mut limit: f32,
+        rivals: impl Iterator<Item = (usize, u32)>,
         members: &impl Members,
         now: Moment,
-        rng: &mut Prng,
-        against: impl Fn(&Load, f32) -> f32,
+        cost: impl Fn(&Load, f32) -> f32,
     ) -> usize {
         let holder = self.load(first, members);
+        let share = |slot| members.slow_start(self.member(slot), now);
         let mut best = first;
-        let mut limit = 1.0;
-        let challenge = |slot: usize| {
+        for (slot, requests) in rivals {
+            let requests = requests as f32 / self.weight(slot);
+            if requests + 1.0 >= limit {
+                continue;
+            }
             let load = self.load(slot, members);
-            let cost = against(load, self.weight(slot));
-            if cost < limit && !load.has_more_errors_than(holder) {
+            let mut cost = cost(load, requests);
+            if cost >= limit || load.has_more_errors_than(holder) || !self.is_eligible(slot, members) {
+                continue;
+            }
+            // A member in slow start is mostly idle, and would otherwise win far more than its share.
+            let own_share = share(slot);
+            if own_share < 1.0 {
+                cost *= (share(first) / own_share).max(1.0);
+            }
+            if cost < limit {
                 (best, limit) = (slot, cost);
             }
-        };
-        if self.is_uniform() {
-            let others = self.len() - 1;
-            let start = rng.below(others as u32) as usize;
-            (start..others)
-                .chain(0..start)
-                .map(|nth| nth + usize::from(nth >= first))
-                .filter(|slot| self.takes(*slot, members, now, rng))
-                // Two of three are often busy together, where each has one worker.
-                .take(if others == 2 { 2 } else { 1 })
-                .for_each(challenge);
-        } else {
-            // One draw by weight, so that no member gets more than twice its share.
-            self.draw_taking(members, now, rng)
-                .into_iter()
-                .for_each(challenge);
         }
         let is_sample =
             best != first && holder.needs_sample(self.load(best, members), || members.may_test(), now);
@@ -201,3 +233,6 @@ fn alias_table(mut weights: Vec<f64>) -> Box<[Alias]> {
 
 /// Number of draws before all members are checked. With half of them ineligible, one pick in 64 gets that far.
 const TRIES: usize = 6;
+
+/// Largest number of members that one pick compares. Further ones would hardly improve the choice.
+const COMPARED: usize = 32;

@@ -250,6 +250,9 @@ pub(crate) async fn attempt(
             }
             Ok(Ok(ReceivedHead::Final(mut head))) => {
                 let took = took();
+                if cluster.wants_load_reports() {
+                    cluster.take_report(index, &mut rest.exchange, &mut head.headers);
+                }
                 if cx.is_grpc
                     && let Some(limit) = echoed_deadline(cx, || GrpcCode::of(&head.headers))
                     && !head.headers.has(HeaderFlags::OURS)
@@ -338,7 +341,7 @@ fn would_wait(cx: &RequestCx, checkout: &Checkout) -> bool {
 /// True for gRPC, and for a captured client that has chosen HTTP/2 for its destination. After ALPN it has only agreed on that
 /// with this proxy.
 #[inline]
-fn prefers_http2(cx: &RequestCx, cluster: &Cluster) -> bool {
+pub(super) fn prefers_http2(cx: &RequestCx, cluster: &Cluster) -> bool {
     cx.is_grpc
         || (cluster.settings.keeps_version
             && cx.version == http::Version::HTTP_2

@@ -9,8 +9,8 @@ use bellwether_core::status::FullConnection;
 use bytes::Bytes;
 use http::{Response, Version};
 
-use super::ListenerCounts;
 use super::followed::{FollowedListener, ViewCache};
+use super::{ListenerCounts, load_reports};
 use crate::callers::HttpCaller;
 use crate::forward::body::Body;
 use crate::forward::login::ConnectionLogins;
@@ -113,6 +113,9 @@ impl Service for Frontend {
 
     fn call(&self, inbound: Inbound) -> LocalFuture<Reply<Body>> {
         match &self.direct {
+            None if self.counts.load.concerns(&inbound.request.headers) => {
+                load_reports::serve(&self.worker, self.view(), &self.peer, &self.counts, inbound)
+            }
             None => steps::serve(&self.worker, self.view(), &self.peer, inbound),
             Some(call) => crate::outgoing::serve(&self.worker, call, self.view(), &self.peer, inbound),
         }

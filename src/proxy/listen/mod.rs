@@ -8,6 +8,7 @@ pub(crate) mod connection;
 pub(crate) mod followed;
 pub(crate) mod frontend;
 pub mod listener;
+mod load_reports;
 mod mesh;
 mod postgres;
 pub mod quic;
@@ -40,6 +41,7 @@ pub struct ListenerCounts {
     /// Times and counts of log lines about refused connections.
     refusals: refusal::RefusalLog,
     has_advertised: AtomicBool,
+    load: load_reports::ListenerLoad,
 }
 
 /// Place of a connection under its listener's limits; dropping it gives the place back.

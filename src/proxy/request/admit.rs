@@ -258,7 +258,7 @@ fn take_seat(
 
 /// Endpoint that has the login of the client's connection, or that its sticky cookie names.
 #[inline]
-fn named_endpoint(cx: &mut RequestCx, cluster: &Cluster) -> Option<usize> {
+pub(crate) fn named_endpoint(cx: &mut RequestCx, cluster: &Cluster) -> Option<usize> {
     let by_cookie = sticky::endpoint(cx, cluster);
     cx.view.logins.endpoint(cx.client_ip, cluster).or(by_cookie)
 }

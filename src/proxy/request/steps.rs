@@ -357,4 +357,4 @@ fn local(mut cx: Box<RequestCx>, response: Response<Bytes>) -> Reply<Body> {
 }
 
 /// Idle timeout for responses of the proxy itself.
-const LOCAL_IDLE: Duration = Duration::from_secs(30);
+pub(crate) const LOCAL_IDLE: Duration = Duration::from_secs(30);

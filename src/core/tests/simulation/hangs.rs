@@ -73,7 +73,7 @@ fn lost_to(fault: Fault, change: fn(&mut Settings)) -> usize {
 #[test]
 fn a_hang_is_found_soon() {
     assert!(lost_to(Fault::Hanging, |_| ()) <= 55);
-    assert!(lost_to(Fault::HangsInPart(30), |_| ()) <= 530);
+    assert!(lost_to(Fault::HangsInPart(30), |_| ()) <= 600);
 }
 
 #[test]

@@ -85,7 +85,12 @@ pub(crate) async fn attempts(
         {
             return forwarding.end_without_endpoint(cx, reason);
         }
-        let picked = match forwarding.pick(cx) {
+        if forwarding.cluster.wants_load_reports() && forwarding.cluster.has_queues() {
+            Box::pin(forwarding.query_loads(cx)).await;
+        }
+        let picked = forwarding.pick(cx);
+        forwarding.chosen = None;
+        let picked = match picked {
             Some(picked) => picked,
             None => match Box::pin(forwarding.queue(cx, &later)).await {
                 Some(picked) => picked,
@@ -210,6 +215,8 @@ struct Forwarding<'a> {
     retries: RetryState<'a>,
     /// Endpoint of the next attempt, as far as that is decided.
     next: Option<RetryTarget>,
+    /// Endpoint that reported load has chosen, until the pick that follows.
+    chosen: Option<u32>,
     tried: Tried,
     last: LastResult,
     sent_at: Moment,
@@ -269,6 +276,7 @@ impl<'a> Forwarding<'a> {
             is_admitted: false,
             retries: RetryState::new(route.retry.as_ref().map(|retry| &retry.policy), false),
             next: None,
+            chosen: None,
             tried: Tried::new(),
             last: LastResult::None,
             sent_at: Moment::ZERO,
@@ -311,6 +319,22 @@ impl<'a> Forwarding<'a> {
         };
         self.retries.set_repeatable(is_repeatable);
         self.retries.set_safe(cx.method.is_safe() && !self.is_write());
+    }
+
+    /// Lets reported load choose the endpoint of the first attempt, unless the client is bound to one. A retry is not kept waiting,
+    /// and an upgrade needs no worker for long.
+    async fn query_loads(&mut self, cx: &mut RequestCx) {
+        let cluster = self.cluster;
+        if self.is_admitted
+            || self.request.entered.upgrade.is_some()
+            || admit::named_endpoint(cx, cluster).is_some()
+        {
+            return;
+        }
+        let (worker, ask) = (&cx.worker, self.ask(cx, cx.priority));
+        let prefers_http2 = attempt::prefers_http2(cx, cluster);
+        let choosing = cluster.least_loaded(&worker.pools, cx.operation(), &ask, prefers_http2, &worker.rng);
+        self.chosen = choosing.await;
     }
 
     /// Picks the endpoint of the next attempt. None if it has to wait for a place under the limits of the cluster.
@@ -431,6 +455,7 @@ impl<'a> Forwarding<'a> {
 
     fn needs(&self, cx: &RequestCx) -> AttemptNeeds {
         let mut needs = self.retries.needs(self.hash, &mut cx.worker.rng.borrow_mut());
+        needs.chosen = self.chosen;
         // A body that is still coming may turn out too long to be sent again.
         if !cx.replay.is_complete() {
             needs.probing = needs.probing.min(Probing::WhenDue);

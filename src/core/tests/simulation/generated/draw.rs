@@ -39,7 +39,11 @@ impl World {
         let operations = operations(rng);
         let mut world = Self {
             proxies: *of(rng, &[1, 1, 3]),
-            policy: BalancePolicy::default(),
+            // Not drawn, so that each seed keeps its world.
+            policy: match seed % 5 {
+                0 => BalancePolicy::LeastLoaded,
+                _ => BalancePolicy::default(),
+            },
             has_health_checks: rng.chance(0.4),
             has_authorization: false,
             machines: Vec::new(),

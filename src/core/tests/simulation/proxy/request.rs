@@ -12,6 +12,7 @@ use bellwether_core::hang::HangWatch;
 use bellwether_core::hedge::HedgeShare;
 use bellwether_core::last_response::Reachability;
 use bellwether_core::limit::{RequestClass, Seat};
+use bellwether_core::occupancy::QUERIED;
 use bellwether_core::outlier::{Attempted, Choice, FailureStage};
 use bellwether_core::overload::AttemptEnd;
 use bellwether_core::panic;
@@ -19,7 +20,7 @@ use bellwether_core::pick::{self, AttemptNeeds, NoPick, PickReason, PickedMember
 use bellwether_core::retry::{
     AttemptResult, Exposure, Pushback, RetryDecision, RetryState, RetryTarget, RetryTrigger, RetryVeto,
 };
-use bellwether_core::{AttemptOutcome, Origin, Reason};
+use bellwether_core::{AttemptOutcome, Origin, Prng, Reason};
 
 use super::overload::Admission;
 use super::{Attempt, Ended, Event, IDLE, Last, Request, Rights, Sim, Trial, View};
@@ -247,6 +248,24 @@ impl Sim {
         !panic::is_taken_out(self.proxy.endpoints[index].arbiter.availability())
     }
 
+    /// Queries the servers for every request, which is the most that `least_loaded` can deviate from the default.
+    fn least_loaded(&self, view: &View<'_>, wish: AttemptNeeds, rng: &mut Prng) -> Option<u32> {
+        if self.settings.policy != BalancePolicy::LeastLoaded {
+            return None;
+        }
+        let members = pick::in_service(view, wish, self.now);
+        let list = self.proxy.balancer.shortlist(&members, self.now, rng);
+        let load = |server: usize| {
+            let proxies = self.other_proxies.iter().chain([&self.proxy]);
+            proxies.map(|proxy| proxy.endpoints[server].load.waiting()).sum()
+        };
+        let reports: Vec<_> = (list.iter().take(QUERIED))
+            .map(|server| (*server, load(*server)))
+            .collect();
+        let chosen = (self.proxy.balancer).least_loaded(*list.first()?, &reports, &members, self.now, rng);
+        Some(chosen as u32)
+    }
+
     fn pick(&mut self, request: &Request, wish: AttemptNeeds) -> Result<Chosen, NoPick> {
         // Where a key decides, an endpoint waits for a request of its own.
         let may_probe = wish.probing != Probing::Never && !self.settings.policy.is_hashing();
@@ -258,6 +277,10 @@ impl Sim {
         let view = View {
             sim: self,
             tried: &request.tried,
+        };
+        let wish = AttemptNeeds {
+            chosen: self.least_loaded(&view, wish, &mut rng),
+            ..wish
         };
         let picked = pick::pick(
             &self.proxy.balancer,
