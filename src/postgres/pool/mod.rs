@@ -314,6 +314,14 @@ impl<C> Pool<C> {
         self.dispatch();
     }
 
+    /// Grants the room for a connection that no session waits for, if fewer than `wanted` count and the size allows another.
+    #[must_use]
+    pub fn reserve(&mut self, wanted: usize) -> bool {
+        let is_granted = self.has_room() && self.count() < wanted;
+        self.lent += usize::from(is_granted);
+        is_granted
+    }
+
     /// Counts a connection from outside, which is then [given](Self::give).
     pub const fn admit(&mut self) {
         self.lent += 1;

@@ -48,6 +48,18 @@ fn a_session_gets_its_own_connection_back_and_others_take_the_one_unused_longest
 }
 
 #[test]
+fn a_connection_that_is_opened_in_advance_counts_towards_the_minimum_and_the_size() {
+    let mut pool = Pool::new(2);
+    assert!(pool.reserve(1));
+    assert!(!pool.reserve(1));
+    assert_eq!(ask(&mut pool, 1, 0, NOW), Some(Grant::Room(None)));
+    assert!(!pool.reserve(3));
+    assert_eq!(ask(&mut pool, 2, 0, NOW), None);
+    assert_eq!(pool.give(0, 7, (Some(0), Affinity::default()), NOW), None);
+    assert_eq!(fetch(&mut pool, 2, 0), Some(Grant::Shared(7)));
+}
+
+#[test]
 fn idle_connections_close_down_to_the_minimum() {
     let (mut pool, idle) = (full(3), Duration::from_mins(10));
     for session in 0..3 {

@@ -1,6 +1,9 @@
 //! Logins that no transaction waits for: they fill a pool up to its minimum, and replace connections that have reached their lifetime.
 //!
 //! An idle session makes them, because only sessions have the keys. Its client's next statement waits for one login at most.
+//!
+//! Such a login counts towards the pool's size from its start. Otherwise the transactions that arrive meanwhile would fill the pool
+//! without it. Only the replacement for an old connection may be opened beside a full pool, since the old one stays until then.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -35,6 +38,14 @@ impl Driver {
         let own = self.primary.as_mut()?.place()?;
         // A place of its own keeps the connection from being taken for this session's.
         let mut place = Place::new(Arc::clone(&own.pool), Arc::clone(&own.pools));
+        let min_size = self.cx.pool_limits()?.min_size;
+        let is_replacement = place.pool.login_requests.needs_proof();
+        let has_room = place.reserve(if is_replacement { usize::MAX } else { min_size });
+        if !has_room && !is_replacement {
+            // Transactions have filled the pool since the request was made.
+            place.pool.login_requests.allow_next();
+            return None;
+        }
         let is_mixed = (place.pool.connections().iter()).any(|facts| facts.is_anonymous);
         let anonymous = is_mixed.then(|| self.startup.shared());
         let mut caller = SessionCaller {
@@ -66,7 +77,6 @@ impl Driver {
         let backend = std::mem::take(&mut pooled.backend);
         place.opened(pooled);
         place.give(backend, now);
-        let min_size = self.cx.pool_limits()?.min_size;
         place
             .pool
             .login_requests

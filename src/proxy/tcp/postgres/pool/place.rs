@@ -113,6 +113,15 @@ impl Place {
         Poll::Ready(loan)
     }
 
+    /// Takes the room for a new connection without waiting. False if the pool is full, or already has `wanted` connections.
+    pub(super) fn reserve(&mut self, wanted: usize) -> bool {
+        let is_granted = self.pool.state.lock().reserve(wanted);
+        if is_granted {
+            self.state = State::Counted;
+        }
+        is_granted
+    }
+
     /// Goes to the head of the queue. A session that `has_waited` there may open a connection beyond the size.
     pub(super) fn hurry(&self, has_waited: bool) {
         self.pool.state.lock().hurry(self.id, has_waited);

@@ -32,6 +32,8 @@ const RETRY: Duration = Duration::from_secs(30);
 #[derive(Default)]
 pub(super) struct LoginRequests {
     is_open: AtomicBool,
+    /// Connections have reached their lifetime, and stay until a login shows that they can be replaced.
+    needs_proof: AtomicBool,
     /// In nanoseconds.
     last_success: AtomicU64,
     not_before: AtomicU64,
@@ -40,6 +42,10 @@ pub(super) struct LoginRequests {
 impl LoginRequests {
     pub(super) fn is_open(&self) -> bool {
         self.is_open.load(Relaxed)
+    }
+
+    pub(super) fn needs_proof(&self) -> bool {
+        self.needs_proof.load(Relaxed)
     }
 
     /// True for the one session that is to log in. Unless it succeeds, there is no further request for a while.
@@ -53,6 +59,7 @@ impl LoginRequests {
 
     pub(super) fn succeeded(&self, now: Moment) {
         self.last_success.store(now.as_nanos(), Relaxed);
+        self.needs_proof.store(false, Relaxed);
         self.allow_next();
     }
 
@@ -245,6 +252,7 @@ impl Upkeep {
         let closed = pool.state.lock().expire(time(now), kept, is_usable);
         closed.into_iter().for_each(|free| free.terminate());
         let min_size = self.served.as_ref().map_or(0, |served| served.limits.min_size);
+        pool.login_requests.needs_proof.store(lacks_proof, Relaxed);
         pool.login_requests
             .set(lacks_proof || pool.lacks_connections(min_size), now);
     }
