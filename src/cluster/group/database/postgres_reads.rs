@@ -287,6 +287,10 @@ impl PostgresConnection {
         fingerprint: String,
         pinning: Option<Arc<[String]>>,
     ) -> Result<Catalog, Failure> {
+        // After a restore or a large migration, the statistics still describe a nearly empty catalog. The planner would then join
+        // thousands of relations by nested loops, in quadratic time.
+        let planning = self.own.client.batch_execute("set enable_nestloop = off");
+        planning.await.map_err(failed)?;
         let rows = self.rows(query, &[]).await?;
         let judging = tokio::task::spawn_blocking(move || {
             let columns = |row| [0, 1, 2, 3].map(|column| Row::try_get(row, column).unwrap_or_default());
