@@ -157,11 +157,14 @@ impl<'a> Conditions<'a> {
 
     /// True if it may run code that only the next catalog has.
     fn is_behind(&self, traits: &Traits) -> bool {
+        // The first catalog can arrive between a query and its first response, and the query's text is gone by then.
+        let lacked_catalog = match self.catalog.version {
+            0 => !self.is_catalog_current,
+            _ => traits.catalog == Some(0),
+        };
         match self.looked_up {
             // Without any catalog, each name may be a view, or have a trigger.
-            _ if self.catalog.version == 0 && !self.is_catalog_current => {
-                traits.has(UNKNOWN) || matches!(traits.kind, Kind::Read | Kind::Write)
-            }
+            _ if lacked_catalog => traits.has(UNKNOWN) || matches!(traits.kind, Kind::Read | Kind::Write),
             Some(_) => self.has_new_name(traits),
             None => traits.has(UNKNOWN) && !self.is_catalog_current && !self.is_catalog_kept,
         }

@@ -1,10 +1,10 @@
 //! Migrations and tenants' schemas behind a pool: nobody waits for the catalog, and no cache of the server gives wrong data.
 
-use super::client::{Client, execute, message, parse, sync};
+use super::client::{Client, execute, message, parse, query, sync};
 use super::pool::{PROCESS, bound, pooled, with_workers};
 use super::{FRESH, pair, reach_replica, session};
-use crate::support::eventually_async;
 use crate::support::proxy::proxy;
+use crate::support::{eventually, eventually_async};
 
 const TENANTS: &str = "create schema a; create table a.accounts (credit int, balance int); insert into a.accounts values (7, 100);
     create schema b; create table b.accounts (balance int, credit int); insert into b.accounts values (200, 7);
@@ -187,6 +187,39 @@ async fn a_setting_from_a_trigger_survives_the_first_load_of_a_large_catalog() {
     assert_eq!(one.query("insert into entries default values").await, "");
     // Questions to the server right after an insert would keep the connection for a `lastval`.
     one.query("select 1").await;
+    eventually_async("they share", || async {
+        one.query(PROCESS).await == other.query(PROCESS).await
+    })
+    .await;
+    assert_ne!(other.query("show app.tenant").await, "a");
+    assert_eq!(one.query("show app.tenant").await, "a");
+}
+
+#[tokio::test]
+async fn a_setting_from_a_trigger_survives_a_first_catalog_that_arrives_while_its_statement_runs() {
+    let (primary, _replica, proxy) = pooled(&format!("pool: 1, {FRESH}"), "create role open login").await;
+    primary.sql("create database slow");
+    let owner = Client::to(primary.address(), "slow").await;
+    let setup = "create function enter() returns trigger language plpgsql as $$ begin set app.tenant = 'a'; return new; end $$;
+        create table entries (); create trigger enters before insert on entries execute procedure enter()";
+    assert_eq!(owner.query(setup).await, "");
+    // The first lock holds back the insert, and the second one the catalog's query.
+    let locks = "begin; lock entries in share mode; savepoint before_catalog; lock pg_policy";
+    assert_eq!(owner.query(locks).await, "");
+    let one = Client::to(proxy.web(), "slow").await;
+    one.send(&query("insert into entries default values")).await;
+    eventually("the insert waits", || {
+        primary.sql("select count(*) from pg_locks where mode = 'RowExclusiveLock' and not granted") == "1"
+    })
+    .await;
+    owner.query("rollback to before_catalog").await;
+    // No read goes to a replica without a catalog. This role has a pool of its own.
+    reach_replica(&proxy, &Client::of(proxy.web(), "open", "database\0slow").await).await;
+    owner.query("commit").await;
+    assert_eq!(one.answer().await, "");
+
+    one.query("select 1").await;
+    let other = Client::to(proxy.web(), "slow").await;
     eventually_async("they share", || async {
         one.query(PROCESS).await == other.query(PROCESS).await
     })
