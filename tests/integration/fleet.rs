@@ -69,6 +69,33 @@ async fn is_shared(first: &Proxy, second: &Proxy) -> bool {
     passed(second.web(), &user, 10).await == 0
 }
 
+/// Checks a claim that holds only while Redis responds within the 20 ms that a request waits for it. A busy machine can delay
+/// a response for longer, so a trial may fail, and is then repeated, if one of the proxies has gone without a response during it.
+async fn holds_while_redis_is_prompt(claim: &str, proxies: &[&Proxy], trial: impl AsyncFn() -> bool) {
+    let missed = async || {
+        let mut count = 0.0;
+        for proxy in proxies {
+            let metrics = proxy.metrics().await;
+            for result in ["late", "lost"] {
+                count += metrics.sum("bellwether_fleet_questions_total", &[("result", result)]);
+            }
+        }
+        count
+    };
+    eventually_async(claim, || async {
+        let before = missed().await;
+        let holds = trial().await;
+        assert!(holds || missed().await > before, "it is not true that {claim}");
+        holds
+    })
+    .await;
+}
+
+async fn share_their_limits(first: &Proxy, second: &Proxy) {
+    let trial = async || is_shared(first, second).await;
+    holds_while_redis_is_prompt("the limit is shared", &[first, second], trial).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn three_proxies_let_through_what_one_would() {
     let (redis, upstream) = (Redis::start().await, Upstream::answers(200, "ok"));
@@ -80,9 +107,14 @@ async fn three_proxies_let_through_what_one_would() {
             is_connected(&proxy).await;
             proxies.push(proxy);
         }
-        let [a, b, c] = [0, 1, 2].map(|index| passed(proxies[index].web(), "ann", 20));
-        let (a, b, c) = tokio::join!(a, b, c);
-        assert_eq!(a + b + c, all, "{a} {b} {c} with {route}");
+        let proxies: Vec<_> = proxies.iter().collect();
+        holds_while_redis_is_prompt(&format!("{all} pass with {route}"), &proxies, async || {
+            let user = new_user();
+            let [a, b, c] = [0, 1, 2].map(|index| passed(proxies[index].web(), &user, 20));
+            let (a, b, c) = tokio::join!(a, b, c);
+            a + b + c == all
+        })
+        .await;
     }
 }
 
@@ -113,11 +145,19 @@ async fn a_flood_does_not_reach_redis() {
     let (redis, upstream) = (Redis::start().await, Upstream::answers(200, "ok"));
     let first = one_of(&redis, TEN, &upstream).await;
     let second = one_of(&redis, TEN, &upstream).await;
-    assert_eq!(passed(first.web(), "ann", 10).await, 10);
-    assert_eq!(passed(second.web(), "ann", 50).await, 0);
-    let metrics = second.metrics().await;
-    let asked = metrics.sum("bellwether_fleet_questions_total", &[]);
-    assert_eq!(asked, 1.0, "one refusal holds until there is room again");
+    let asked = async || {
+        second
+            .metrics()
+            .await
+            .sum("bellwether_fleet_questions_total", &[])
+    };
+    let claim = "one refusal holds until there is room again";
+    holds_while_redis_is_prompt(claim, &[&first, &second], async || {
+        let (user, before) = (new_user(), asked().await);
+        assert_eq!(passed(first.web(), &user, 10).await, 10);
+        passed(second.web(), &user, 50).await == 0 && asked().await - before == 1.0
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -125,7 +165,7 @@ async fn without_redis_each_proxy_limits_alone_until_it_is_back() {
     let (mut redis, upstream) = (Redis::start().await, Upstream::answers(200, "ok"));
     let first = one_of(&redis, TEN, &upstream).await;
     let second = one_of(&redis, TEN, &upstream).await;
-    assert!(is_shared(&first, &second).await);
+    share_their_limits(&first, &second).await;
 
     redis.signal(Signal::STOP);
     for proxy in [&first, &second] {
@@ -155,7 +195,11 @@ async fn requests_are_refused_without_redis_where_that_is_wanted() {
     let config = with(TEN, "", &[upstream.address()]) + &store(&redis, "", "  on_loss: reject\n");
     let proxy = proxy(&config).await;
     is_connected(&proxy).await;
-    assert_eq!(passed(proxy.web(), "ann", 1).await, 1);
+    holds_while_redis_is_prompt("a request is served", &[&proxy], async || {
+        let user = format!("x-user: {}\r\n", new_user());
+        ask(proxy.web(), "GET", "/", &user, b"").await.status == 200
+    })
+    .await;
     redis.signal(Signal::STOP);
     for _ in 0..3 {
         let answer = ask(proxy.web(), "GET", "/", "x-user: ann\r\n", b"").await;
@@ -202,7 +246,7 @@ async fn who_may_not_use_redis_is_told_why() {
     let (first, second) = (as_user("proxy", "secret").await, as_user("proxy", "secret").await);
     is_connected(&first).await;
     is_connected(&second).await;
-    assert!(is_shared(&first, &second).await);
+    share_their_limits(&first, &second).await;
     for (name, password, why) in [
         ("proxy", "wrong", &["WRONGPASS"][..]),
         // Redis has changed its wording.
