@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::support::client::{Client, ask, get};
 use crate::support::pki::Authority;
-use crate::support::proxy::{Metrics, Proxy, Start, proxy, with};
+use crate::support::proxy::{Metrics, Proxy, Start, WITH_SELF_HEALTH, proxy, with};
 use crate::support::tls;
 use crate::support::upstream::Upstream;
 use crate::support::{background, eventually, eventually_async, soon};
@@ -745,7 +745,7 @@ async fn score(proxy: &Proxy) -> f64 {
 async fn scenario_15_a_starved_proxy_ejects_nobody_until_it_is_well_again() {
     let (good, bad) = (Upstream::named("good"), Upstream::answers(503, "bad"));
     let route = "    retry: off\n    circuit_breaker: off\n";
-    let proxy = proxy(&with(route, IN_TURN, &[good.address(), bad.address()])).await;
+    let proxy = proxy(&(with(route, IN_TURN, &[good.address(), bad.address()]) + WITH_SELF_HEALTH)).await;
     let starved = Starved::new(&proxy);
     eventually_async("it knows that it is unwell", || async {
         score(&proxy).await >= 4.0
@@ -1019,7 +1019,7 @@ async fn scenario_22_a_proxy_that_slept_takes_nobody_for_dead() {
     let lines = format!(
         "{IN_TURN}    heartbeat: {{ interval: 100ms, acceptable_pause: 500ms }}\n    connection_pool: {{ max_idle_per_endpoint: 0 }}\n"
     );
-    let proxy = proxy(&with("", &lines, &addresses)).await;
+    let proxy = proxy(&(with("", &lines, &addresses) + WITH_SELF_HEALTH)).await;
     let lost = || async {
         let metrics = proxy.metrics().await;
         metrics.sum(

@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::admission::{level, may_use};
 use crate::support::client::{Client, get};
-use crate::support::proxy::{Proxy, Start, proxy, with};
+use crate::support::proxy::{Proxy, Start, WITH_SELF_HEALTH, proxy, with};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually_async, mounts};
 
@@ -110,7 +110,7 @@ async fn an_outage_of_all_services_does_not_make_the_proxy_distrust_itself() {
         clusters += &format!("  c{number}: {{ endpoints: ['{address}'], limits: {{ max_queue: 0 }} }}\n");
         service.stopped().await;
     }
-    let proxy = proxy(&(routes + &clusters)).await;
+    let proxy = proxy(&(routes + &clusters + WITH_SELF_HEALTH)).await;
     let began = Instant::now();
     while began.elapsed() < UNTIL_UNWELL {
         for number in 0..services.len() {

@@ -17,6 +17,9 @@ use super::eventually;
 use super::h3::Site;
 use super::relay::{Relay, TWIN, Version, with_twin};
 
+/// The usual `runtime` block of tests, for one that needs the proxy to notice when it is short of CPU time.
+pub(crate) const WITH_SELF_HEALTH: &str = "runtime:\n  overload: off\n  worker_threads: 2\n  drain: { min: 300ms, max: 20s }\n  reload: { debounce: 50ms }\n";
+
 /// A running proxy.
 #[derive(Debug)]
 pub(crate) struct Proxy {
@@ -292,7 +295,9 @@ fn write_config(folder: &Path, config: &str) {
         config.push_str("admin:\n  address: 127.0.0.1:0\n");
     }
     if !has(&config, "runtime:") {
-        config.push_str("runtime:\n  overload: off\n  worker_threads: 2\n  drain: { min: 300ms, max: 20s }\n  reload: { debounce: 50ms }\n");
+        config.push_str(WITH_SELF_HEALTH);
+        // On a busy machine, the proxy would distrust its own measurements and eject no endpoint.
+        config.push_str("  self_health: off\n");
     }
     if !has(&config, "telemetry:") {
         let log = folder.join("access.log");
