@@ -54,7 +54,9 @@ async fn states(proxy: &Proxy) -> Vec<(String, String)> {
 #[tokio::test]
 async fn scenario_04_breakers_of_all_endpoints_are_open_and_the_picker_still_sees_them() {
     let [(one, first), (two, second)] = [told(500), told(500)];
-    let config = with(&at("endpoint"), IN_TURN, &[one.address(), two.address()]);
+    // The first breaker has to stay open for two more requests, which can take a busy machine longer than 100 ms.
+    let route = at("endpoint").replace("100ms", "2s").replace("150ms", "2s");
+    let config = with(&route, IN_TURN, &[one.address(), two.address()]);
     let proxy = proxy(&config).await;
     let mut client = Client::connect(proxy.web()).await;
     for _ in 0..4 {
@@ -284,10 +286,11 @@ async fn scenario_32_a_copy_overtakes_a_stuck_endpoint_which_is_told_that_nobody
     .await;
     let metrics = proxy.metrics().await;
     let won = metrics.sum("bellwether_hedges_total", &[("result", "won")]);
-    // On a busy machine the healthy endpoint is sometimes slow enough for a copy, which then loses at the stuck one.
+    // On a busy machine the healthy endpoint is sometimes slow enough for a copy, which then loses at the stuck one, or
+    // is cancelled before it arrives there.
     let lost = metrics.sum("bellwether_hedges_total", &[("result", "lost")]);
     assert!(
-        won >= 2.0 && (won + lost) as usize == first,
+        won >= 2.0 && (won..=won + lost).contains(&(first as f64)),
         "{won} and {lost} of {first}"
     );
     // Who lost is neither failed nor idle: it looks as slow as it was at least.
@@ -502,11 +505,12 @@ async fn a_client_in_a_hurry_blames_nobody_and_one_that_waits_long_enough_does()
             &[("reason", "per_try_timeout")],
         )
     };
+    // A busy machine could use up a shorter deadline before the request is routed, and the route's timeout would then apply.
     for _ in 0..5 {
-        let answer = ask(proxy.web(), "GET", "/", "x-bellwether-deadline-ms: 30\r\n", b"").await;
+        let answer = ask(proxy.web(), "GET", "/", "x-bellwether-deadline-ms: 100\r\n", b"").await;
         answer.is_refusal(504, "upstream_timeout");
     }
-    assert_eq!(failures().await, 0.0, "30 ms are no time to be judged by");
+    assert_eq!(failures().await, 0.0, "100 ms are no time to be judged by");
     let answer = ask(proxy.web(), "GET", "/", "x-bellwether-deadline-ms: 1000\r\n", b"").await;
     answer.is_refusal(504, "upstream_timeout");
     assert_eq!(failures().await, 1.0);

@@ -61,15 +61,16 @@ async fn an_endpoint_that_fails_a_minority_is_reported_and_ejected_only_by_an_ex
 async fn the_default_balancer_avoids_an_endpoint_that_fails_a_minority() {
     let (new, old) = (fails_broken_paths("new"), Upstream::named("old"));
     let proxy = proxy(&with("", "", &[new.address(), old.address()])).await;
-    for number in 0..600 {
-        get(proxy.web(), if number % 7 < 2 { "/broken" } else { "/" }).await;
-    }
+    let traffic = async {
+        for number in 0..600 {
+            get(proxy.web(), if number % 7 < 2 { "/broken" } else { "/" }).await;
+        }
+    };
+    // The report ends once the avoided endpoint has no recent failures, which on a busy machine is before the last request.
+    let ((), reported) = tokio::join!(traffic, problem(&proxy, "endpoints_fail"));
     assert!(new.requests() < 150, "{} of 600", new.requests());
     assert_eq!(ejections(&proxy).await, 0.0);
-    assert_eq!(
-        problem(&proxy, "endpoints_fail").await["endpoint"],
-        new.address().to_string()
-    );
+    assert_eq!(reported["endpoint"], new.address().to_string());
 }
 
 #[tokio::test]
