@@ -116,7 +116,7 @@ async fn in_front_over(version: Version, members: &[Member], setup: &Setup) -> P
         "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: app\n    timeout: 20s\n    consistency: {consistency}\n{route}clusters:\n  \
          app:\n    endpoints: [{}]\n    load_balancing: round_robin\n    leader:\n      http: {{ path: /status, leader_when: \
          {{ json: /leads, equals: true }}, epoch: /term, position: /position }}\n      interval: 50ms\n      hold: \
-         10s\n{leader}runtime: {{ session_keys: {keys} }}\n",
+         10s\n{leader}runtime: {{ session_keys: {keys}, overload: off }}\n",
         endpoints.join(", ")
     );
     let proxy = proxy_over(version, &config).await;
