@@ -13,6 +13,7 @@ mod remedy;
 mod report;
 mod results;
 mod server;
+mod sources;
 mod topology;
 
 use std::collections::BTreeMap;

@@ -49,7 +49,7 @@ impl Databases {
         }
         self.leadership.group.recall(now);
         if was_starting {
-            self.reinterpret_last_leader(now);
+            self.reinterpret_first_reports(now);
         }
         for key in &keys {
             self.look_for_replica_ahead(*key);

@@ -100,6 +100,8 @@ pub(super) struct Facts {
     /// MySQL: the `server_id` of the member, and of its source.
     pub(super) server_id: Option<String>,
     pub(super) source_id: Option<String>,
+    /// MySQL: the number of `CHANGE MASTER` statements since its start.
+    pub(super) source_changes: Option<u64>,
     /// MySQL, but not MariaDB: the `server_uuid`.
     pub(super) storage_id: Option<Arc<str>>,
     /// MySQL: its position with what was written on it.
@@ -250,8 +252,12 @@ impl Report {
     /// Makes a MySQL server that has a source the primary.
     pub(super) fn lead(&mut self) {
         (self.said.role, self.is_primary) = (Role::Leader, true);
-        let position = self.facts.position_as_source.as_ref();
-        self.said.position = position.and_then(|text| PositionType::Vector.parse(text).ok());
+        self.said.position = self.position_as_source();
+    }
+
+    /// MySQL: all transactions that the server has, including those that were written on it.
+    pub(super) fn position_as_source(&self) -> Option<Position> {
+        (PositionType::Vector.parse(self.facts.position_as_source.as_ref()?)).ok()
     }
 
     /// Names the history of MySQL after the server that writes it, because a successor uses the numbers of lost writes again.

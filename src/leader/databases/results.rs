@@ -2,12 +2,11 @@
 
 use bellwether_consistency::group::GroupEvent;
 use bellwether_consistency::group::observation::Role;
-use bellwether_consistency::group::succession::{Exclusion, Standing};
 use bellwether_core::Moment;
 
 use super::report::{self, Report};
 use super::server::{Server, Shutdown};
-use super::topology::{self, LastLeader, Link, Others};
+use super::topology::{Link, Others};
 use super::{Answer, Asked, Databases};
 use crate::keeper::{self, LeaderKeeper};
 use bellwether_cluster::Cluster;
@@ -184,14 +183,15 @@ impl Databases {
         }
     }
 
-    /// The first reports arrive before the proxy has recalled its leader, which therefore passes for a replica if it has a source.
-    pub(super) fn reinterpret_last_leader(&mut self, now: Moment) {
-        let misjudged = self.servers.iter().find_map(|(key, server)| {
+    /// The first reports arrive before the proxy has heard the other servers and recalled its leader, so every primary that has a
+    /// source passes for a replica.
+    pub(super) fn reinterpret_first_reports(&mut self, now: Moment) {
+        let misjudged = self.servers.iter().filter_map(|(key, server)| {
             let report =
                 (server.current()).filter(|report| report.facts.is_writable && !report.is_primary)?;
-            (self.standing(server).is_last_leader()).then(|| (*key, report.clone()))
+            Some((*key, report.clone()))
         });
-        if let Some((key, report)) = misjudged {
+        for (key, report) in misjudged.collect::<Vec<_>>() {
             self.accept(key, report, now);
         }
     }
@@ -201,6 +201,7 @@ impl Databases {
         let Some(mut server) = self.servers.remove(&key) else {
             return;
         };
+        self.interpret_source(&mut server, &mut report);
         let snapshot = self.leadership.group.snapshot();
         let leader = snapshot.view.leader_at(now).map(|leader| leader.member);
         let rest = || self.servers.values().filter(|other| !other.is_same(&server));
@@ -209,30 +210,6 @@ impl Databases {
             all: rest().filter_map(Server::current).collect(),
             primary: primary.and_then(Server::current),
         };
-        let last_leader = if self.standing(&server).is_last_leader() {
-            // A source that it has had as the leader shows no switchover, and neither does one that was started writable.
-            let is_new_source = (server.report.as_ref())
-                .is_none_or(|before| !before.is_primary || server.source_id != report.facts.source_id);
-            let is_successor = |other: &Server| {
-                self.standing(other) != Standing::Excluded(Exclusion::Started)
-                    && (other.current())
-                        .is_some_and(|its| its.is_primary && its.facts.server_id == report.facts.source_id)
-            };
-            match report.facts.is_linked && is_new_source && rest().any(is_successor) {
-                true => LastLeader::Another,
-                false => LastLeader::This,
-            }
-        } else if self.is_starting || rest().any(|other| self.standing(other).is_last_leader()) {
-            LastLeader::Another
-        } else {
-            LastLeader::Nobody
-        };
-        let is_source_settled =
-            report.facts.is_linked || report.facts.source_id.is_none() || server.report.is_none();
-        let reports: Vec<&Report> = rest().flat_map(|other| &other.report).collect();
-        if topology::leads_despite_source(&report, &reports, last_leader) {
-            report.lead();
-        }
         match (server.report.as_ref()).filter(|before| before.facts.instance == report.facts.instance) {
             Some(before) => report.keep_later_timeline(before),
             None => server.link = Link::Unknown,
@@ -269,9 +246,6 @@ impl Databases {
             && server.report.as_ref().is_some_and(has_gone_back)
         {
             self.detach_replicas_ahead_of(&report, now);
-        }
-        if is_source_settled {
-            server.source_id.clone_from(&report.facts.source_id);
         }
         server.news = Some(report.said.clone());
         server.report = Some(report);

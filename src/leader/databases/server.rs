@@ -10,6 +10,7 @@ use bellwether_core::status::SourceTrouble;
 
 use super::remedy::Succession;
 use super::report::{Process, Report};
+use super::sources::Source;
 use super::topology::{Link, remedy_for_detached};
 use crate::keeper::not_understood;
 use bellwether_cluster::group::MemberCondition;
@@ -92,8 +93,8 @@ pub(super) struct Server {
     pub(super) connected_at: Option<u64>,
     /// Last failure, and the time since which they have been of this kind.
     pub(super) failure: Option<(Failure, Moment)>,
-    /// MySQL: its source. A new one counts only once replication from it has run, so a change in two steps is still noticed.
-    pub(super) source_id: Option<String>,
+    /// MySQL: its source.
+    pub(super) source: Source,
     /// True if Patroni's last answer has confirmed the lock, and has said when it was renewed.
     pub(super) confirms_lock: bool,
     /// Number of questions in a row that Patroni has not answered.
@@ -148,7 +149,7 @@ impl Server {
             peer: None,
             report: None,
             patroni_report: None,
-            source_id: None,
+            source: Source::default(),
             confirms_lock: false,
             patroni_misses: 0,
             patroni_took: None,
@@ -211,6 +212,12 @@ impl Server {
     /// Last report, unless the database has gone since.
     pub(super) fn current(&self) -> Option<&Report> {
         self.report.as_ref().filter(|_| !self.is_gone())
+    }
+
+    /// True if its report includes the result of a whole probe that was sent at that time or later.
+    pub(super) fn has_answered_all_since(&self, time: Moment) -> bool {
+        let has_answered = |report: &Report| self.asked_all_at <= report.said.sent_at;
+        time <= self.asked_all_at && self.report.as_ref().is_some_and(has_answered)
     }
 
     /// True if it is silent rather than down.

@@ -166,28 +166,3 @@ pub(super) const fn remedy_for_detached(engine: Engine) -> &'static str {
         }
     }
 }
-
-/// True for a writable MySQL server that is a primary although it has a source. Most such servers are replicas that were left
-/// writable. `others` has the last report of every other server, and `leadership` says who has been getting the writes.
-pub(super) fn leads_despite_source(server: &Report, others: &[&Report], leadership: LastLeader) -> bool {
-    let is_source = |other: &Report| server.facts.source_id == other.facts.server_id;
-    let is_active_of_pair =
-        (others.iter()).any(|other| is_source(other) && other.facts.source_id == server.facts.server_id);
-    let mut primaries = (others.iter()).filter(|other| other.is_primary && !other.is_withdrawn);
-    server.facts.is_writable
-        && (is_active_of_pair
-            || match leadership {
-                LastLeader::This => true,
-                LastLeader::Nobody => server.facts.is_only_writer && primaries.next().is_none(),
-                LastLeader::Another => false,
-            })
-}
-
-/// The present or last leader, as seen from one server.
-#[derive(Debug, Clone, Copy)]
-pub(super) enum LastLeader {
-    This,
-    /// Also if this one has just been made a replica of its successor, or a server that may be the leader has not been probed yet.
-    Another,
-    Nobody,
-}

@@ -171,13 +171,80 @@ async fn the_primary_is_writable_and_has_no_source_but_its_own_replica() {
     reads_go_to(&proxy, "/", "a").await;
     b.sql("start slave");
     a.follow(&b);
-    explains(&proxy, "is not the leader").await;
+    asked_again(&proxy).await;
+    reads_go_to(&proxy, "/", "b").await;
     assert_eq!(write(&proxy, "").await.text(), "a");
     a.sql("set global read_only = 1");
     eventually_async("the writable one gets the writes", || async {
         write(&proxy, "").await.text() == "b"
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_passive_server_of_a_writable_pair_succeeds_a_crashed_leader_once_it_has_all_writes() {
+    let mut authority = Authority::new("databases");
+    let issued = authority.issue("server", &["db.test"]);
+    let (a, b) = tokio::join!(Server::start(&issued), Server::start(&issued));
+    b.follow(&a);
+    let site = Site::new(&[("a", a.port.address()), ("b", b.port.address())]);
+    let config = site.config(EVENTUAL, "preset: mysql, user: root, hold: off");
+    let watching = proxy(&config).await;
+    reads_go_to(&watching, "/", "b").await;
+    a.follow(&b);
+    a.sql("create database one");
+    eventually("it is replicated", || b.sql("show databases").contains("one")).await;
+    // Only MariaDB's probe tells who has written the data.
+    if a.mysql.is_none() {
+        super::conflicts::writes_go_to(&proxy(&config).await, "a").await;
+    }
+
+    b.sql("stop slave sql_thread");
+    a.sql("create database two");
+    // The read position is the seventh column.
+    let written = a.sql("show master status");
+    eventually("it has received the write", || {
+        written.split('\t').nth(1) == Some(&b.status(6))
+    })
+    .await;
+    explains(&watching, "does not follow").await;
+    asked_again(&watching).await;
+    drop(a);
+    explains(&watching, "is down").await;
+    asked_again(&watching).await;
+    write(&watching, "").await.is_refusal(503, "no_leader");
+    b.sql("start slave sql_thread");
+    super::conflicts::writes_go_to(&watching, "b").await;
+}
+
+#[tokio::test]
+async fn the_leader_of_a_dissolved_pair_hands_over_when_it_is_pointed_at_its_source_again() {
+    let mut authority = Authority::new("databases");
+    let issued = authority.issue("server", &["db.test"]);
+    let (a, b) = tokio::join!(Server::start(&issued), Server::start(&issued));
+    b.sql("set global read_only = 1");
+    b.follow(&a);
+    a.follow(&b);
+    // That column is `Slave_IO_Running`.
+    eventually("the link is up", || a.status(10) == "Yes").await;
+    let site = Site::new(&[("a", a.port.address()), ("b", b.port.address())]);
+    let proxy = proxy(&site.config(EVENTUAL, "preset: mysql, user: root")).await;
+    super::conflicts::writes_go_to(&proxy, "a").await;
+    reads_go_to(&proxy, "/", "b").await;
+    // The proxy sees only the result of the script, in either order.
+    proxy.signal(rustix::process::Signal::STOP);
+    b.sql("stop slave; reset slave all; set global read_only = 0");
+    a.sql("stop slave");
+    a.follow(&b);
+    eventually("the link is up again", || a.status(10) == "Yes").await;
+    proxy.signal(rustix::process::Signal::CONT);
+    eventually_async("the promoted server gets the writes", || async {
+        write(&proxy, "").await.text() == "b"
+    })
+    .await;
+    a.sql("set global read_only = 1");
+    reads_go_to(&proxy, "/", "a").await;
+    assert_eq!(write(&proxy, "").await.text(), "b");
 }
 
 #[tokio::test]
@@ -226,10 +293,11 @@ async fn a_remembered_leader_with_a_source_keeps_the_writes_through_restarts_of_
     super::conflicts::writes_go_to(&running, "a").await;
     // While the two are a pair, the order of the first responses matters. Afterwards, only the memory does.
     let promotions = ["stop slave; set global read_only = 0", "reset slave all"];
-    for (promotion, restarts) in promotions.into_iter().zip([3, 1]) {
+    let outcomes = [("does not follow", 3), ("is not the leader", 1)];
+    for (promotion, (explanation, restarts)) in promotions.into_iter().zip(outcomes) {
         a.sql("stop slave");
         b.sql(promotion);
-        explains(&running, "is not the leader").await;
+        explains(&running, explanation).await;
         for _ in 0..restarts {
             crate::support::eventually("the leader is saved", || {
                 std::fs::read_to_string(&file).is_ok_and(|text| text.contains("\"leader\""))

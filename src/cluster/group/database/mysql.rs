@@ -9,7 +9,8 @@ use super::{DatabaseSettings, Failure, FailureKind, gtid};
 use bellwether_net::Io;
 
 const SERVER: &str = "SELECT @@read_only AS read_only, @@server_id AS id, @@max_connections AS most";
-const STATUS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN ('Threads_connected', 'Uptime')";
+const STATUS: &str = "SHOW GLOBAL STATUS WHERE Variable_name IN \
+    ('Threads_connected', 'Uptime', 'Com_change_master', 'Com_change_replication_source')";
 const OF_MARIADB: &str = ", @@innodb_read_only AS engine_read_only, @@log_bin AS has_gtids, \
     @@gtid_binlog_pos AS written, @@gtid_slave_pos AS applied";
 const OF_MYSQL: &str = ", @@innodb_read_only AS engine_read_only, @@gtid_mode AS has_gtids, \
@@ -76,6 +77,9 @@ impl Client {
         let most = column(server, &["most"]).and_then(|most| most.parse::<u64>().ok());
         answer["is_full"] = (most.is_some() && self.variable("Threads_connected") >= most).into();
         answer["uptime"] = self.variable("Uptime").into();
+        answer["source_changes"] = (self.variable("Com_change_replication_source"))
+            .max(self.variable("Com_change_master"))
+            .into();
         self.last = Some((channels, is_writable(server)));
         answer
     }
@@ -161,7 +165,7 @@ fn read(server: &Row, channels: &[Row]) -> Value {
         // A replica whose link is silent reports no lag.
         "lag_ms": channels.iter().filter_map(lag).max().filter(|_| position.is_none()).map(|seconds| seconds.saturating_mul(1000)),
         "position": position,
-        "position_as_source": self::position(server, true).filter(|_| is_writable),
+        "position_as_source": self::position(server, true),
         "applied": column(server, &["applied"]).and_then(|applied| gtid::of_mariadb(&[applied])),
         "inherited": applied_part(server, channels, false),
         "from_source": applied_part(server, channels, true),
