@@ -34,7 +34,7 @@ impl Databases {
                 .is_some_and(|report| report.facts.server_id.is_some() && report.facts.source_id.is_none()),
             replicas: report.map_or(0, |report| self.replicas(key, report)),
             is_managed: self.settings.has_patroni,
-            confirms_lock: server.confirms_lock,
+            lock: server.confirms_lock.then_some(server.lock),
         }
     }
 

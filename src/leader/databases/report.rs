@@ -6,7 +6,7 @@ use std::time::Duration;
 use bellwether_consistency::group::lineage::Fork;
 use bellwether_consistency::group::observation::{Member, Observation, Role};
 use bellwether_consistency::group::position::PositionType;
-use bellwether_consistency::group::succession::Origin;
+use bellwether_consistency::group::succession::{Lock, Origin};
 use bellwether_consistency::group::{Lineage, Position};
 use bellwether_core::Moment;
 use http::{HeaderMap, StatusCode};
@@ -91,6 +91,9 @@ pub(super) struct Facts {
     pub(super) name: Option<String>,
     /// Patroni: it says when it was last in contact with its registry.
     pub(super) is_dated: bool,
+    /// Patroni: which lock it would hold after a promotion, if the answer shows that.
+    #[serde(skip)]
+    pub(super) next_lock: Option<Lock>,
     /// Patroni: its version.
     pub(super) version: Option<Version>,
     /// Patroni: it is not in contact with its registry, and would block on a request for its configuration.
@@ -186,6 +189,12 @@ impl Report {
             facts.name = json["patroni"]["name"].as_str().map(str::to_owned);
             facts.received = json["xlog"]["received_location"].as_u64();
             facts.is_dated = json["dcs_last_seen"].is_number();
+            facts.next_lock = match json["role"].as_str() {
+                Some("standby_leader") => Some(Lock::OfStandbyCluster),
+                // While it is being promoted, a standby leader calls itself a replica, but keeps its lock.
+                Some("replica") if state.lacks_lock => Some(Lock::Ordinary),
+                _ => None,
+            };
             facts.version = json["patroni"]["version"].as_str().map(patroni::version);
             facts.is_linked = match facts.version >= Some(patroni::TELLS_STREAMING) {
                 true => json["replication_state"] == "streaming",

@@ -2,6 +2,7 @@
 
 use bellwether_consistency::group::GroupEvent;
 use bellwether_consistency::group::observation::Role;
+use bellwether_consistency::group::succession::Lock;
 use bellwether_core::Moment;
 
 use super::report::{self, Report};
@@ -149,6 +150,7 @@ impl Databases {
     }
 
     fn hear_patroni(&mut self, key: u64, report: Option<Report>, now: Moment) {
+        let is_incumbent = (self.servers.get(&key)).is_some_and(|server| self.is_incumbent(server));
         let Some(server) = self.servers.get_mut(&key) else {
             return;
         };
@@ -164,6 +166,12 @@ impl Databases {
         if !self.settings.logs_in() {
             server.failure = None;
         }
+        server.lock = match report.facts.next_lock {
+            Some(lock) => lock,
+            // Its cluster has become the main one.
+            None if is_incumbent && confirms_lock => Lock::Ordinary,
+            None => server.lock,
+        };
         // A Patroni that has just restarted does not know yet that it holds the lock. Its last claim cannot outlast the lock, and
         // another holder ends it with a later timeline.
         let has_valid_claim = (server.patroni_report.as_ref())

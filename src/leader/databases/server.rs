@@ -4,7 +4,7 @@ use std::task::Context;
 use std::time::Duration;
 
 use bellwether_consistency::group::observation::{Member, Observation, ObservationSource, Role};
-use bellwether_consistency::group::succession::Standing;
+use bellwether_consistency::group::succession::{Lock, Standing};
 use bellwether_core::Moment;
 use bellwether_core::status::SourceTrouble;
 
@@ -97,6 +97,8 @@ pub(super) struct Server {
     pub(super) source: Source,
     /// True if Patroni's last answer has confirmed the lock, and has said when it was renewed.
     pub(super) confirms_lock: bool,
+    /// The lock that it would hold as a primary.
+    pub(super) lock: Lock,
     /// Number of questions in a row that Patroni has not answered.
     pub(super) patroni_misses: u32,
     /// Duration of the last question to Patroni, answered or not.
@@ -151,6 +153,7 @@ impl Server {
             patroni_report: None,
             source: Source::default(),
             confirms_lock: false,
+            lock: Lock::Ordinary,
             patroni_misses: 0,
             patroni_took: None,
             connected_at: None,
@@ -169,6 +172,7 @@ impl Server {
     pub(super) fn renewed(self) -> Self {
         Self {
             process: self.process,
+            lock: self.lock,
             ..Self::new(self.location, self.stretch)
         }
     }

@@ -30,7 +30,7 @@ fn agent(address: SocketAddr, mut state: Value) -> (Upstream, Arc<Mutex<Value>>)
             }
             // The test says in `lacks_lock` and `ttl` what only the other resources of the API tell.
             let (status, body) = match &*request.target {
-                "/leader" if state["role"] != "primary" || state["lacks_lock"] == true => (503, state),
+                "/leader" if state["role"] == "replica" || state["lacks_lock"] == true => (503, state),
                 "/config" => (200, json!({ "ttl": state["ttl"] })),
                 _ => (200, state),
             };
@@ -278,6 +278,31 @@ async fn a_later_timeline_takes_the_writes_from_a_lock_holder_only_if_that_has_l
             "it has waited for the old claim to expire"
         );
     }
+}
+
+#[tokio::test]
+async fn a_promoted_standby_cluster_gets_no_writes_in_a_switchover_before_the_leader_has_renewed_its_lock() {
+    let ([(a, leader), (b, replica)], _, settings) = cluster(Some(600));
+    let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
+    leader.lock()["dcs_last_seen"] = now.into();
+    let (c, standby) = agent(
+        ([127, 0, 0, 3], a.address().port()).into(),
+        json!({ "role": "standby_leader", "timeline": 1, "xlog": { "replayed_location": 9 }, "renews": true }),
+    );
+    let site = Site::new(&[("a", a.address()), ("b", b.address()), ("standby", c.address())]);
+    let proxy = proxy(&site.config(EVENTUAL, &settings)).await;
+    super::conflicts::writes_go_to(&proxy, "a").await;
+    reads_go_to(&proxy, "/", "standby").await;
+    let promoted = json!({ "state": "running", "role": "primary", "timeline": 2, "renews": true });
+    *standby.lock() = promoted.clone();
+    explains(&proxy, "a second Patroni cluster").await;
+
+    *leader.lock() = json!({ "state": "stopped", "role": "replica" });
+    crate::support::group::phase_is(&proxy, "no_leader").await;
+    super::asked_again(&proxy).await;
+    write(&proxy, "").await.is_refusal(503, "no_leader");
+    *replica.lock() = promoted;
+    super::conflicts::writes_go_to(&proxy, "b").await;
 }
 
 #[tokio::test]

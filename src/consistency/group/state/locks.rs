@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::GroupState;
-use crate::group::succession::{Exclusion, Standing};
+use crate::group::succession::{Exclusion, Lock, Standing};
 use crate::group::{Member, Observation};
 use bellwether_core::moment::Moment;
 
@@ -16,15 +16,19 @@ const FIRST_RESPONSE: Duration = Duration::from_secs(2);
 
 impl GroupState {
     /// Takes a report in which a member confirms its lock.
-    pub(super) fn note_lock(&mut self, said: &Observation) {
-        (self.members[said.member.index()].lock_since).get_or_insert(said.received_at);
+    pub(super) fn note_lock(&mut self, said: &Observation, lock: Lock) {
+        let held = &mut self.members[said.member.index()].lock;
+        *held = Some((lock, held.map_or(said.received_at, |(_, since)| since)));
         if self.leader.is_none_or(|leader| leader.member != said.member) {
             return;
         }
-        // A leader that has lost its lock learns that only when it next tries to renew it.
-        let renewed_at = said.sent_at.minus(said.age + RENEWAL_ERROR);
+        let is_second_lock = |(other, since): (Lock, Moment)| match other {
+            Lock::OfStandbyCluster => since <= said.sent_at,
+            // A leader that has lost its lock learns that only when it next tries to renew it.
+            Lock::Ordinary => since < said.sent_at.minus(said.age + RENEWAL_ERROR),
+        };
         for (member, known) in (0..).map(Member).zip(&self.members) {
-            if member != said.member && known.lock_since.is_some_and(|since| since < renewed_at) {
+            if member != said.member && known.lock.is_some_and(is_second_lock) {
                 self.succession.exclude(member, Exclusion::OtherLock);
             }
         }
@@ -34,9 +38,9 @@ impl GroupState {
     pub(super) fn holds_other_lock(&self, member: Member, now: Moment) -> bool {
         let is_locked = |leader: Member| {
             let known = &self.members[leader.index()];
-            let is_awaited = self.members[member.index()].lock_since.is_some()
+            let is_awaited = self.members[member.index()].lock.is_some()
                 && (self.succession.awaits_leader_until(FIRST_RESPONSE)).is_some_and(|until| now < until);
-            let holds_lock = known.lock_since.is_some() && known.claims(now).any(Observation::is_own);
+            let holds_lock = known.lock.is_some() && known.claims(now).any(Observation::is_own);
             leader != member && (is_awaited || holds_lock)
         };
         match self.standing(member) {

@@ -58,7 +58,7 @@ use super::observation::{Authority, Member, Observation, ObservationSource, Role
 use super::position::Position;
 use super::set::Set;
 use super::staleness::Samples;
-use super::succession::{DatabaseFacts, Standing, Succession};
+use super::succession::{DatabaseFacts, Lock, Standing, Succession};
 use super::view::{GroupPhase, Leader, LeaderKnowledge, MemberView};
 
 /// Durability of an acknowledged write when the leader is lost.
@@ -364,8 +364,8 @@ struct MemberEvidence {
     refused: Option<Moment>,
     foreign: bool,
     dissent: Option<Dissent>,
-    /// Time since which its agent has confirmed its lock in every report.
-    lock_since: Option<Moment>,
+    /// Its lock, and the time since which its agent has confirmed that in every report.
+    lock: Option<(Lock, Moment)>,
     /// See [`DatabaseFacts::is_managed`].
     is_managed: bool,
 }
@@ -657,9 +657,11 @@ impl GroupState {
         if said.generation != self.generation || place >= self.members.len() {
             return;
         }
-        let confirms_lock = facts.as_ref().is_some_and(|facts| facts.confirms_lock);
-        if said.is_own() && !(confirms_lock && said.is_claim()) {
-            self.members[place].lock_since = None;
+        let lock = facts
+            .as_ref()
+            .and_then(|facts| facts.lock.filter(|_| said.is_claim()));
+        if said.is_own() && lock.is_none() {
+            self.members[place].lock = None;
         }
         let mut last = self.members[place].said.iter();
         if last.any(|last| last.source == said.source && last.sent_at >= said.sent_at) {
@@ -693,8 +695,8 @@ impl GroupState {
         if said.is_own() {
             self.note_dissent(settings, &said);
         }
-        if belongs && confirms_lock && said.is_claim() {
-            self.note_lock(&said);
+        if belongs && let Some(lock) = lock {
+            self.note_lock(&said, lock);
         }
         if !belongs {
             return;

@@ -26,7 +26,7 @@ mod report;
 mod standing;
 
 pub use self::memory::Remembered;
-pub use self::report::{DatabaseFacts, Mode, Origin};
+pub use self::report::{DatabaseFacts, Lock, Mode, Origin};
 pub use self::standing::{Exclusion, Standing};
 
 use self::report::Report;

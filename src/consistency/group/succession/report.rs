@@ -63,8 +63,17 @@ pub struct DatabaseFacts {
     pub replicas: usize,
     /// True if the server claims to lead only while it holds the lock of its manager.
     pub is_managed: bool,
-    /// True if its manager's agent has just said that it holds the lock, and when it last renewed that.
-    pub confirms_lock: bool,
+    /// Set if its manager's agent has just said that it holds the lock, and when it last renewed that.
+    pub lock: Option<Lock>,
+}
+
+/// The lock that a primary holds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Lock {
+    /// It may be the one that the leader held until a moment ago.
+    Ordinary,
+    /// The server already held it as the leader of a standby cluster, which has a lock of its own.
+    OfStandbyCluster,
 }
 
 /// The last response of a server.

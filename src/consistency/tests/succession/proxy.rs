@@ -186,7 +186,7 @@ impl Proxy {
                 position: Position::U64(reached),
             }),
             is_behind_replica: self.ahead[at].is_some(),
-            confirms_lock: false,
+            lock: None,
             is_fenced: false,
             has_no_source: system == System::MariaDb && !matches!(server.duty, Duty::ReplicaOf(_)),
             replicas: 0,
