@@ -83,6 +83,8 @@ pub struct ServerRecord {
     position: Option<String>,
     storage_id: Option<Arc<str>>,
     has_keys: Option<bool>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replicated: Option<String>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -120,6 +122,7 @@ impl ServerRecord {
             position: known.position.as_ref().map(position_text),
             storage_id: known.storage_id,
             has_keys: known.has_keys,
+            replicated: known.replicated.as_ref().map(position_text),
         }
     }
 
@@ -134,6 +137,7 @@ impl ServerRecord {
             position: self.position.as_deref().and_then(position),
             storage_id: self.storage_id.clone(),
             has_keys: self.has_keys,
+            replicated: self.replicated.as_deref().and_then(position),
         }
     }
 }

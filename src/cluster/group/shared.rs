@@ -481,7 +481,8 @@ impl Group {
 
     /// Sets the address of the server behind each endpoint, under which its standing is saved.
     pub(super) fn set_addresses(&self, addresses: Vec<(u64, Arc<str>)>) {
-        self.state.lock().recollection.addresses = addresses;
+        let state = &mut *self.state.lock();
+        (state.recollection).set_addresses(addresses, &state.core, &state.fronts);
     }
 
     /// What the next process should know about the members.

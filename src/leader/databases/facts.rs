@@ -28,6 +28,7 @@ impl Databases {
             storage_id: report.and_then(|report| report.facts.storage_id.clone()),
             has_keys: report.and_then(|report| report.facts.has_keys),
             origin: report.and_then(Report::origin),
+            replicated: report.and_then(Report::replicated),
             is_behind_replica: server.replica_ahead.is_some(),
             is_fenced: report.is_some_and(|report| report.facts.is_fenced),
             has_no_source: report

@@ -109,6 +109,8 @@ pub(super) struct Facts {
     pub(super) storage_id: Option<Arc<str>>,
     /// MySQL: its position with what was written on it.
     position_as_source: Option<String>,
+    /// MySQL: its position without what was written on it.
+    replicated: Option<String>,
     /// MariaDB: what it has applied as a replica, which a promotion leaves as it is.
     applied: Option<String>,
     /// MariaDB: the part of that which its source has not written itself.
@@ -267,6 +269,11 @@ impl Report {
     /// MySQL: all transactions that the server has, including those that were written on it.
     pub(super) fn position_as_source(&self) -> Option<Position> {
         (PositionType::Vector.parse(self.facts.position_as_source.as_ref()?)).ok()
+    }
+
+    /// MySQL: the transactions that the server has from other servers.
+    pub(super) fn replicated(&self) -> Option<Position> {
+        (PositionType::Vector.parse(self.facts.replicated.as_ref()?)).ok()
     }
 
     /// Names the history of MySQL after the server that writes it, because a successor uses the numbers of lost writes again.

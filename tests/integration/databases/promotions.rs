@@ -114,6 +114,40 @@ async fn a_promoted_redis_succeeds_a_leader_that_went_on_only_if_it_lacks_no_wri
 }
 
 #[tokio::test]
+async fn a_drill_copy_that_is_listed_again_without_the_leader_gets_writes_only_if_it_has_been_rebuilt() {
+    for is_rebuilt in [false, true] {
+        let ([primary, copy], [a, b]) = pair().await;
+        let sites = [
+            &[("a", a), ("b", b)][..],
+            &[("a", a)],
+            &[("b", b), ("down", free())],
+        ]
+        .map(Site::new);
+        let [both, leader_alone, without_leader] = sites.each_ref().map(|site| site.config(EVENTUAL, REDIS));
+        let proxy = proxy(&both).await;
+        reads_go_to(&proxy, "/", "b").await;
+        copy.ask(&["replicaof", "no", "one"]);
+        explains(&proxy, BESIDE).await;
+        proxy.reload(&leader_alone).await;
+        primary.ask(&["set", "a", "1"]);
+        asked_again(&proxy).await;
+        if is_rebuilt {
+            follow(&copy, &primary, a).await;
+            copy.ask(&["replicaof", "no", "one"]);
+        }
+        proxy.reload(&without_leader).await;
+        if is_rebuilt {
+            writes_move_to(&proxy, "b").await;
+            continue;
+        }
+        explains(&proxy, BESIDE).await;
+        write(&proxy, "").await.is_refusal(503, "no_leader");
+        proxy.reload(&both).await;
+        writes_go_to(&proxy, "a").await;
+    }
+}
+
+#[tokio::test]
 async fn writes_follow_redis_replicas_that_move_but_not_one_that_was_behind_the_promoted_server_before() {
     for is_cascade in [false, true] {
         let ([primary, promoted], [a, b]) = pair().await;

@@ -129,6 +129,19 @@ fn position(server: &Row, is_source: bool) -> Option<String> {
     }
 }
 
+/// The transactions that the server has from other servers.
+fn replicated(server: &Row) -> Option<String> {
+    let text = |name| column(server, &[name]);
+    if let Some(applied) = text("applied") {
+        return gtid::of_mariadb(&[applied]);
+    }
+    let own = text("uuid")?;
+    let others = text("executed")?
+        .split(',')
+        .filter(|element| !element.trim().starts_with(own));
+    gtid::of_mysql(&others.collect::<Vec<_>>().join(","), None)
+}
+
 /// MariaDB: the part of a replica's position that its only source has written itself, or else the rest.
 fn applied_part(server: &Row, channels: &[Row], is_of_source: bool) -> Option<String> {
     let [channel] = channels else { return None };
@@ -167,6 +180,7 @@ fn read(server: &Row, channels: &[Row]) -> Value {
         "position": position,
         "position_as_source": self::position(server, true),
         "applied": column(server, &["applied"]).and_then(|applied| gtid::of_mariadb(&[applied])),
+        "replicated": replicated(server),
         "inherited": applied_part(server, channels, false),
         "from_source": applied_part(server, channels, true),
         "is_only_writer": is_only_writer(server),

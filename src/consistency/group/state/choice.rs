@@ -36,9 +36,19 @@ impl GroupState {
         self.succession.remembered(member)
     }
 
-    /// Takes what an earlier process knew about a member. Call it before the first report about any member.
+    /// What should be [recalled](Self::recall) if a member that is about to leave the list returns.
+    #[must_use]
+    pub fn remembered_in_absence(&self, member: Member) -> Option<Remembered> {
+        self.succession.remembered_in_absence(member)
+    }
+
+    /// Takes what was known about a member earlier. Call it before the member's first report. Once this process has chosen a
+    /// leader, only an exclusion still counts.
     pub fn recall(&mut self, member: Member, known: Remembered, now: Moment) {
-        self.succession.recall(member, known, now);
+        match self.history.is_empty() {
+            true => self.succession.recall(member, known, now),
+            false => self.succession.recall_exclusion(member, known),
+        }
     }
 
     /// Tells whether the configuration lists exactly one server, which is then followed whatever it reports.

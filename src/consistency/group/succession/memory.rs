@@ -2,12 +2,14 @@
 //!
 //! Anything may have happened in between. A remembered leader therefore counts as interrupted. If it has restarted, and a remembered
 //! replica turns out to be a primary too, the evidence decides between them.
+//!
+//! An exclusion also outlasts the time for which discovery does not list a server.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use super::report::{DatabaseFacts, Mode, Report};
-use super::{Standing, Succession};
+use super::{Exclusion, Standing, Succession};
 use crate::group::{Epoch, Lineage, Member, Position};
 use bellwether_core::moment::Moment;
 
@@ -30,6 +32,26 @@ pub struct Remembered {
     pub storage_id: Option<Arc<str>>,
     /// See [`DatabaseFacts::has_keys`].
     pub has_keys: Option<bool>,
+    /// See [`DatabaseFacts::replicated`].
+    pub replicated: Option<Position>,
+}
+
+impl Remembered {
+    fn into_report(self) -> Report {
+        Report {
+            facts: DatabaseFacts {
+                storage_id: self.storage_id,
+                has_keys: self.has_keys,
+                replicated: self.replicated,
+                ..DatabaseFacts::default()
+            },
+            cluster_id: self.cluster_id,
+            epoch: self.epoch,
+            history: self.history,
+            position: self.position,
+            ..Report::default()
+        }
+    }
 }
 
 impl Succession {
@@ -48,7 +70,45 @@ impl Succession {
             position: report.position.clone(),
             storage_id: report.facts.storage_id.clone(),
             has_keys: report.facts.has_keys,
+            replicated: report.facts.replicated.clone(),
         })
+    }
+
+    /// What has to be known if a server that is about to leave the list returns. None if nothing stands against it.
+    pub(in crate::group) fn remembered_in_absence(&self, member: Member) -> Option<Remembered> {
+        let known = self.remembered(member)?;
+        let why = match known.standing {
+            Standing::Excluded(why) => why,
+            // Nobody will see it fall behind the leader.
+            Standing::Promoted if self.responding_leader().is_some() => Exclusion::Promoted,
+            _ => return None,
+        };
+        Some(Remembered {
+            standing: Standing::Excluded(why),
+            downstream: None,
+            ..known
+        })
+    }
+
+    /// Takes the exclusion of a server that is listed again, unless it has already responded.
+    pub(in crate::group) fn recall_exclusion(&mut self, member: Member, known: Remembered) {
+        if let Some(server) = self.servers.get_mut(member.index())
+            && matches!(known.standing, Standing::Excluded(_))
+            && !server.report.is_heard()
+        {
+            server.standing = known.standing;
+            server.report = known.into_report();
+            server.is_returning = true;
+        }
+    }
+
+    /// Lifts the exclusion of a server that is listed again if it has other data. It may have been rebuilt and promoted in a real
+    /// failover meanwhile, or its address may have gone to another server.
+    pub(super) fn recognize(&mut self, member: Member, report: &Report) {
+        let server = &mut self.servers[member.index()];
+        if std::mem::take(&mut server.is_returning) && !report.continues(&server.report) {
+            server.standing = Standing::Newcomer;
+        }
     }
 
     /// Takes what an earlier process knew about a server, unless this one has heard from it.
@@ -67,18 +127,7 @@ impl Succession {
             other => other,
         };
         server.downstream = known.downstream;
-        server.report = Report {
-            facts: DatabaseFacts {
-                storage_id: known.storage_id,
-                has_keys: known.has_keys,
-                ..DatabaseFacts::default()
-            },
-            cluster_id: known.cluster_id,
-            epoch: known.epoch,
-            history: known.history,
-            position: known.position,
-            ..Report::default()
-        };
+        server.report = known.into_report();
         if server.standing.is_last_leader() {
             self.acknowledged.insert(server.report.clone()).facts.mode = Mode::Primary;
         }

@@ -78,6 +78,8 @@ struct Server {
     mode_since: Moment,
     /// Set once it has replicated from the leader, to the number of replicas that it then had of its own.
     downstream: Option<usize>,
+    /// True if its standing dates from before it left the list, and it has not responded since.
+    is_returning: bool,
 }
 
 /// The standing and the last report of each member.
@@ -181,6 +183,7 @@ impl Succession {
         if report.shows_restart_after(self.report(member), self.started) {
             self.lose(member, Mode::Down);
         }
+        self.recognize(member, &report);
         let before = self.report(member);
         let is_first = !before.is_heard() && before.facts.mode == Mode::Silent;
         if is_first

@@ -53,6 +53,8 @@ pub struct DatabaseFacts {
     pub has_keys: Option<bool>,
     /// Known only for a primary.
     pub origin: Option<Origin>,
+    /// What MySQL has from other servers. It keeps the name of its history when it is rebuilt, so only this shows a rebuild.
+    pub replicated: Option<Position>,
     /// True for a primary that lacks data which a replica has.
     pub is_behind_replica: bool,
     /// True for a primary whose transactions are read-only by default, which is how operators fence PostgreSQL.
@@ -133,6 +135,15 @@ impl Report {
         }
         self.has_started_since(watched_since)
             || (before.position.as_ref()).is_some_and(|position| self.lacks(before.history, position))
+    }
+
+    /// True if the server goes on with the data of the earlier report, and has not replicated since. A restart of Redis begins a
+    /// history that continues the earlier one.
+    pub(super) fn continues(&self, before: &Self) -> bool {
+        let parent = self.facts.origin.as_ref().and_then(|origin| origin.history);
+        before.history.is_some()
+            && [self.history, parent].contains(&before.history)
+            && self.facts.replicated == before.facts.replicated
     }
 
     pub(super) fn is_primary(&self) -> bool {

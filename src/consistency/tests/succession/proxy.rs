@@ -185,6 +185,7 @@ impl Proxy {
                 history: system.is_redis().then(|| history(parent)),
                 position: Position::U64(reached),
             }),
+            replicated: None,
             is_behind_replica: self.ahead[at].is_some(),
             lock: None,
             is_fenced: false,
