@@ -28,13 +28,14 @@ fn agent(address: SocketAddr, mut state: Value) -> (Upstream, Arc<Mutex<Value>>)
             if state["renews"] == true {
                 state["dcs_last_seen"] = UNIX_EPOCH.elapsed().unwrap().as_secs().into();
             }
+            let date = (state["date"].as_str()).map_or_else(String::new, |date| format!("date: {date}\r\n"));
             // The test says in `lacks_lock` and `ttl` what only the other resources of the API tell.
             let (status, body) = match &*request.target {
                 "/leader" if state["role"] == "replica" || state["lacks_lock"] == true => (503, state),
                 "/config" => (200, json!({ "ttl": state["ttl"] })),
                 _ => (200, state),
             };
-            peer.answer(&request, status, "", body.to_string().as_bytes())
+            peer.answer(&request, status, &date, body.to_string().as_bytes())
                 .await
         }
     });
@@ -283,14 +284,15 @@ async fn a_later_timeline_takes_the_writes_from_a_lock_holder_only_if_that_has_l
 #[tokio::test]
 async fn a_promoted_standby_cluster_gets_no_writes_in_a_switchover_before_the_leader_has_renewed_its_lock() {
     let ([(a, leader), (b, replica)], _, settings) = cluster(Some(600));
-    let now = UNIX_EPOCH.elapsed().unwrap().as_secs();
-    leader.lock()["dcs_last_seen"] = now.into();
+    // Its last renewal is always 100 seconds old.
+    leader.lock()["dcs_last_seen"] = 1_767_225_600.into();
+    leader.lock()["date"] = "Thu, 01 Jan 2026 00:01:40 GMT".into();
     let (c, standby) = agent(
         ([127, 0, 0, 3], a.address().port()).into(),
         json!({ "role": "standby_leader", "timeline": 1, "xlog": { "replayed_location": 9 }, "renews": true }),
     );
     let site = Site::new(&[("a", a.address()), ("b", b.address()), ("standby", c.address())]);
-    let proxy = proxy(&site.config(EVENTUAL, &settings)).await;
+    let proxy = proxy(&site.config(EVENTUAL, &format!("{settings}, max_age: 5m"))).await;
     super::conflicts::writes_go_to(&proxy, "a").await;
     reads_go_to(&proxy, "/", "standby").await;
     let promoted = json!({ "state": "running", "role": "primary", "timeline": 2, "renews": true });
