@@ -405,7 +405,7 @@ struct Claim {
 /// Conclusion from the evidence.
 enum LeaderFinding {
     Claim(Claim),
-    /// The claim of a promoted replica, beside a leader that has not been probed since.
+    /// The claim of a successor that has to wait for one more probe.
     Pending(Claim),
     Conflict,
     Nobody,
@@ -993,7 +993,7 @@ impl GroupState {
         }
         known.unreachable = known.unreachable.max(Some(at));
         known.dissent = None;
-        self.succession.miss(member);
+        self.succession.miss(member, at);
     }
 
     fn reach(&mut self, member: Member, at: Moment) {

@@ -52,7 +52,7 @@ pub enum Rule {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     Member(Member),
-    /// A service has elected this member, and the next probe of the leader will show whether that is a failover or a conflict.
+    /// This member is about to take over, unless the next probe of it or of the leader shows something else.
     Pending(Member),
     Conflict,
     Nobody,
@@ -177,11 +177,11 @@ impl Succession {
             return false;
         }
         if matches!(report.facts.mode, Mode::Down | Mode::Silent) {
-            self.lose(member, report.facts.mode);
+            self.lose(member, report.facts.mode, report.asked_at);
             return false;
         }
         if report.shows_restart_after(self.report(member), self.started) {
-            self.lose(member, Mode::Down);
+            self.lose(member, Mode::Down, report.asked_at);
         }
         self.recognize(member, &report);
         let before = self.report(member);
@@ -230,18 +230,20 @@ impl Succession {
     }
 
     /// Takes a failed connection. For a database it may be one to an application in front of it, and only its probes count.
-    pub(super) fn miss(&mut self, member: Member) {
+    pub(super) fn miss(&mut self, member: Member, at: Moment) {
         if !self.servers[member.index()].report.is_database {
-            self.lose(member, Mode::Down);
+            self.lose(member, Mode::Down, at);
         }
     }
 
-    fn lose(&mut self, member: Member, mode: Mode) {
+    fn lose(&mut self, member: Member, mode: Mode, at: Moment) {
         let server = &mut self.servers[member.index()];
         if mode == Mode::Down {
             server.standing = server.standing.after_stop();
         }
-        server.report.facts.mode = mode;
+        if std::mem::replace(&mut server.report.facts.mode, mode) != mode {
+            server.mode_since = at;
+        }
         self.agreed = None;
     }
 
@@ -373,23 +375,28 @@ impl Succession {
         let (member, _) = self.all().find(|(_, server)| {
             server.report.is_primary()
                 && is_fresh(&server.report, known_since)
-                && (is_alone(server) || self.is_upgraded(server))
+                && (is_alone(server) || self.carries_on_new_cluster(server))
         })?;
         Some(member)
     }
 
-    /// True if the leader has come back with a new cluster ID, and its position has gone on from where it was. That is what
-    /// `pg_upgrade` does, whereas a server that has lost its data starts from the beginning.
-    fn is_upgraded(&self, server: &Server) -> bool {
-        let Some(before) = &self.acknowledged else {
+    /// True if the leader has come back with a new cluster ID, and this server shows that to be intended.
+    fn carries_on_new_cluster(&self, server: &Server) -> bool {
+        let (Some(before), Some(leader)) = (&self.acknowledged, self.last_leader()) else {
             return false;
         };
-        let report = &server.report;
-        server.standing.is_last_leader()
-            && report.is_database
-            && report.cluster_id != before.cluster_id
-            && (report.position.as_ref().zip(before.position.as_ref()))
-                .is_some_and(|(now, then)| now.covers(then))
+        let (report, leader) = (&server.report, self.report(leader));
+        let is_intended = match server.standing {
+            // After `pg_upgrade` the position goes on, whereas a server that has lost its data starts from the beginning.
+            Standing::Leader | Standing::Interrupted => {
+                (report.position.as_ref().zip(before.position.as_ref()))
+                    .is_some_and(|(now, then)| now.covers(then))
+            }
+            // Somebody has rebuilt a replica from the leader, and has failed over to it.
+            Standing::Promoted => !leader.is_primary() && report.cluster_id == leader.cluster_id,
+            _ => false,
+        };
+        is_intended && report.is_database && report.cluster_id != before.cluster_id
     }
 
     /// True if the claim of a member is probably over: it is down, or it is the leader and has not been probed since another
@@ -452,25 +459,35 @@ impl Succession {
     fn gives_way(&self, member: Member) -> bool {
         let (standing, report) = (self.standing(member), self.report(member));
         let before = (self.acknowledged.as_ref()).filter(|_| standing.is_last_leader());
+        let has_even_less = |(_, other): (Member, &Server)| {
+            // The GTIDs of a server that has been set up anew are neither ahead of the old ones nor behind them.
+            let is_behind = other.report.is_short_of(report) && !report.is_short_of(&other.report);
+            other.standing == Standing::Promoted && is_behind
+        };
         before.is_some_and(|before| {
+            let has_lost_data = standing == Standing::Interrupted && report.lacks_writes_of(before);
             (report.facts.is_fenced && !before.facts.is_fenced)
-                || (standing == Standing::Interrupted && report.lacks_writes_of(before))
+                || (has_lost_data && !self.all().any(has_even_less))
         })
     }
 
     /// Lets the evidence decide again if the leader was chosen, or remembered, without knowledge of another primary.
     fn reconsider(&mut self, claimants: &Set) {
         let overlooked = std::mem::take(&mut self.overlooked);
-        // A remembered leader that has kept running would have kept the writes before the proxy's eyes too.
-        let has_kept_running = |leader: &Member| {
-            (self.saved_at).is_some_and(|at| at > Moment::ZERO && !self.report(*leader).has_started_since(at))
-        };
-        let Some(leader) = self
-            .responding_leader()
-            .filter(|leader| !has_kept_running(leader))
-        else {
+        let Some(leader) = self.responding_leader() else {
             return;
         };
+        // A remembered leader that has kept running would have kept the writes before the proxy's eyes too.
+        if (self.saved_at).is_some_and(|at| at > Moment::ZERO && !self.report(leader).has_started_since(at)) {
+            // The replica of a drill that is already known has a later timeline, which must not cast doubt on the leader.
+            let is_drill = |(member, server): (Member, &Server)| {
+                server.standing == Standing::Promoted && self.has_replica(member)
+            };
+            if overlooked.is_empty() && self.all().any(is_drill) && !self.gives_way(leader) {
+                self.follow(leader);
+            }
+            return;
+        }
         for member in overlooked.iter().filter(|member| claimants.contains(*member)) {
             self.servers[member.index()].standing = Standing::Newcomer;
             self.servers[leader.index()].standing = Standing::Newcomer;
@@ -481,8 +498,14 @@ impl Succession {
     fn beside_leader(&mut self, leader: Member, primaries: &Set, on_conflict: OnConflict) -> Verdict {
         let keeps_current = on_conflict == OnConflict::KeepCurrent;
         let mut verdict = Verdict::Member(leader);
-        for member in primaries.iter().filter(|member| *member != leader) {
-            if !keeps_current && self.has_taken_the_replicas(member) {
+        // A promoted server falls behind even while it is silent or read-only.
+        let is_rival = |(member, server): &(Member, &Server)| {
+            *member != leader && (primaries.contains(*member) || server.standing == Standing::Promoted)
+        };
+        let rivals: Set = self.all().filter(is_rival).map(|(member, _)| member).collect();
+        for member in rivals.iter() {
+            let is_claimant = primaries.contains(member);
+            if is_claimant && !keeps_current && self.has_taken_the_replicas(member) {
                 return Verdict::Member(member);
             }
             let (server, leading) = (&self.servers[member.index()], self.report(leader));
@@ -497,11 +520,8 @@ impl Succession {
             };
             self.servers[member.index()].standing = standing;
             // People promote databases for many reasons, but a member of another service is promoted by that service's election.
-            if standing == Standing::Promoted
-                && !is_database
-                && !keeps_current
-                && verdict != Verdict::Conflict
-            {
+            let is_elected = is_claimant && standing == Standing::Promoted && !is_database;
+            if is_elected && !keeps_current && verdict != Verdict::Conflict {
                 verdict = match is_confirmed {
                     true => Verdict::Conflict,
                     false => Verdict::Pending(member),
@@ -518,6 +538,8 @@ impl Succession {
         (self.acknowledged.as_ref())
             .filter(|_| self.all().any(|(_, server)| server.standing == Standing::Leader))
             .is_some_and(|leader| match report.is_database {
+                // A replica of the leader's timeline would have begun a later one. Positions on two branches do not compare.
+                true if leader.epoch.is_some() && !report.has_later_epoch_than(leader) => true,
                 true => leader.position.is_none() || report.lacks_writes_of(leader),
                 // On shared storage, an older report has a lower position too.
                 false => leader.received_at <= report.asked_at && report.lacks_writes_of(leader),
@@ -543,8 +565,7 @@ impl Succession {
             |fits: &dyn Fn(Member) -> bool| primaries.iter().filter(|member| fits(*member)).collect::<Set>();
         let has_promoted = (primaries.iter()).any(|member| self.standing(member) == Standing::Promoted);
         let mut candidates = those(&|member| self.is_handed_over_to(member));
-        // A follower of a service that names no source seems to follow every primary.
-        if candidates.len() != 1 {
+        if candidates.is_empty() {
             candidates = those(&|member| self.may_succeed(member, has_promoted));
         }
         let is_rival_away = (self.all())
@@ -553,14 +574,30 @@ impl Succession {
         if is_rival_away && !has_promoted && !candidates.is_empty() {
             return Verdict::Conflict;
         }
-        self.by_evidence(&candidates, incumbent)
+        // Whatever has happened to the leader, such as a power cut, may have happened to its successor too.
+        let lost_at =
+            (self.last_leader()).map_or(Moment::ZERO, |leader| self.servers[leader.index()].mode_since);
+        match self.by_evidence(&candidates, incumbent) {
+            Verdict::Member(member) if self.is_unconfirmed_since(member, lost_at) => Verdict::Pending(member),
+            verdict => verdict,
+        }
+    }
+
+    fn is_unconfirmed_since(&self, member: Member, time: Moment) -> bool {
+        let server = &self.servers[member.index()];
+        server.report.is_database && !server.standing.is_last_leader() && server.report.asked_at < time
     }
 
     /// True if the last leader has become a replica of this primary.
     fn is_handed_over_to(&self, member: Member) -> bool {
-        let report = self.report(member);
-        (self.last_leader().map(|leader| self.report(leader)))
-            .is_some_and(|leader| leader.follows(member, report) && !leader.is_ahead_of(report))
+        let server = &self.servers[member.index()];
+        (self.last_leader().map(|leader| self.report(leader))).is_some_and(|leader| {
+            // An earlier report may be about another process at that address.
+            let is_current = server.mode_since <= leader.asked_at;
+            is_current
+                && leader.facts.mode == Mode::Replica(Some(member))
+                && !leader.is_ahead_of(&server.report)
+        })
     }
 
     /// `has_promoted` says that somebody has promoted a replica, which then comes before any server that has merely started.

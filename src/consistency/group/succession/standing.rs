@@ -75,29 +75,30 @@ impl Standing {
         // A script can start and promote a replica between two probes. PostgreSQL then shows a new timeline that has all its data.
         let shows_promotion = report.has_later_epoch_than(last) && report.descends_from(last);
         match (self, report.facts.mode) {
-            (_, Mode::Down) => self.after_stop(),
-            (_, Mode::Silent) => self,
             (Self::Follower, Mode::Primary) if before == Mode::Down && !shows_promotion => {
-                Self::Newcomer.as_primary(report, leader)
+                Self::Newcomer.as_primary(last, report, leader)
             }
-            (_, Mode::Primary) => self.as_primary(report, leader),
+            (_, Mode::Primary) => self.as_primary(last, report, leader),
             (Self::Leader | Self::Interrupted, _) => Self::Interrupted,
             (_, Mode::Replica(_)) => Self::Follower,
             // It has been set up anew, and is made writable to load a dump.
             (Self::Follower, Mode::Standby) if before == Mode::Down && report.facts.has_no_source => {
                 Self::Newcomer
             }
-            (Self::Unheard | Self::Promoted, Mode::Standby) => Self::Newcomer,
+            (Self::Unheard, Mode::Standby) => Self::Newcomer,
             // Somebody has demoted it. One that is merely read-only after a restart may have crashed.
             (Self::Disputed, Mode::Standby) if before == Mode::Primary => Self::Newcomer,
-            (_, Mode::Standby) => self,
+            _ => self,
         }
     }
 
-    fn as_primary(self, report: &Report, leader: Option<&Report>) -> Self {
+    fn as_primary(self, last: &Report, report: &Report, leader: Option<&Report>) -> Self {
+        // Without a name for its history, a position that has gone back may belong to any data.
+        let has_gone_back = report.history.is_none() && report.is_short_of(last);
         // A report that is older than the leader's may lack only what has been written in between.
-        let lacks_writes = leader
-            .is_some_and(|leader| leader.received_at <= report.asked_at && report.lacks_writes_of(leader));
+        let lacks_writes = leader.is_some_and(|leader| {
+            has_gone_back || (leader.received_at <= report.asked_at && report.lacks_writes_of(leader))
+        });
         // Only a later epoch shows that a former leader has been rebuilt and promoted while the proxy could not see it.
         let has_later_epoch = leader.is_some_and(|leader| report.has_later_epoch_than(leader));
         match self {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::{DatabaseFacts, Exclusion, Mode, Standing};
+use crate::group::position::PositionType;
 use crate::group::{
     Effect, Epoch, EpochKind, GroupEvent, GroupSettings, GroupState, Member, Observation, ObservationSource,
     Position, Role,
@@ -13,6 +14,7 @@ use bellwether_core::moment::Moment;
 struct Probe {
     mode: Mode,
     position: Option<u64>,
+    gtids: Option<&'static str>,
     timeline: Option<u64>,
     uptime: u64,
     storage_id: Option<&'static str>,
@@ -21,6 +23,7 @@ struct Probe {
 const DOWN: Probe = Probe {
     mode: Mode::Down,
     position: None,
+    gtids: None,
     timeline: None,
     uptime: 0,
     storage_id: None,
@@ -74,7 +77,8 @@ impl Proxy {
             } else {
                 Role::Reserved
             };
-            said.position = probe.position.map(Position::U64);
+            let gtids = probe.gtids.map(|text| PositionType::Vector.parse(text).unwrap());
+            said.position = probe.position.map(Position::U64).or(gtids);
             said.epoch = probe
                 .timeline
                 .map(|number| Epoch::new(EpochKind::Timeline, number));
@@ -133,6 +137,21 @@ fn without_positions_only_a_server_on_the_same_storage_succeeds_by_starting() {
         assert_eq!(proxy.probe(&[on("shared"), DOWN]), Some(0));
         assert_eq!(proxy.probe(&[DOWN, on(storage)]), expected);
     }
+}
+
+#[test]
+fn a_leader_that_is_set_up_anew_gives_way_although_its_gtids_do_not_compare() {
+    let with = |mode, gtids| Probe {
+        mode,
+        gtids: Some(gtids),
+        ..DOWN
+    };
+    let replica = with(Mode::Replica(Some(Member(0))), "old=90");
+    let mut proxy = Proxy::new(2);
+    assert_eq!(proxy.probe(&[with(Mode::Primary, "old=90"), replica]), Some(0));
+    assert_eq!(proxy.probe(&[DOWN, with(Mode::Standby, "old=90")]), None);
+    let both = [with(Mode::Primary, "new=5"), with(Mode::Primary, "old=90")];
+    assert_eq!((0..10).find_map(|_| proxy.probe(&both)), Some(1));
 }
 
 #[test]

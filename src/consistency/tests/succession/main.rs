@@ -1,23 +1,27 @@
 //! An exhaustive check of who gets the writes, with the `stateright` model checker and the `GroupState` that ships.
 //!
-//! Three servers go through every sequence of up to `BELLWETHER_DEPTH` events, in front of two proxies. The first has been
+//! Three servers go through every sequence of up to three events, in front of two proxies. The first has been
 //! watching all along, and the second can be started anew, take over the first one's state, or be cut off from a server. After each event the proxies probe the servers
 //! until every time limit has run out, except that one event of a sequence may be followed by the next at once.
+//!
+//! `deeper` has the sequences of four events, and `twins` shows which of their violations no proxy could avoid.
 
 #![allow(clippy::print_stdout, reason = "the size of the search is part of its result")]
 
+mod deeper;
 mod proxy;
 mod twins;
 mod world;
 
 use std::hash::{Hash, Hasher};
+use std::sync::mpsc;
 use std::time::Duration;
 
 use bellwether_consistency::group::succession::Rule;
 use bellwether_core::Moment;
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
 
-use crate::proxy::Proxy;
+use crate::proxy::{Choice, Proxy};
 use crate::world::{Duty, Entry, Event, SERVERS, System, World};
 
 const NO_SILENT_LOSS: &str = "no silent loss";
@@ -89,7 +93,7 @@ struct State {
     /// None while nothing has set it apart from the first.
     second: Option<Proxy>,
     now: Moment,
-    events: usize,
+    history: Vec<Action>,
 }
 
 impl Hash for State {
@@ -115,6 +119,8 @@ struct Cluster {
     control: Option<Control>,
     /// The property to check, or none for all of them.
     only: Option<&'static str>,
+    /// Where to send every state in which a property is broken.
+    violations: Option<mpsc::Sender<State>>,
 }
 
 impl Model for Cluster {
@@ -130,7 +136,7 @@ impl Model for Cluster {
             watching: started(&world, self.control, None, now),
             second: None,
             now,
-            events: 0,
+            history: Vec::new(),
             truth: Truth {
                 last_leader: 0,
                 owed: world.servers[0].log.clone(),
@@ -151,12 +157,12 @@ impl Model for Cluster {
     }
 
     fn actions(&self, state: &State, actions: &mut Vec<Action>) {
-        if state.events == self.depth || state.truth.broken.is_some() {
+        if state.history.len() == self.depth || state.truth.broken.is_some() {
             return;
         }
         let mut events = Vec::new();
         state.truth.world.possible_events(&mut events);
-        if state.truth.haste == Haste::NotYet && state.events + 1 < self.depth {
+        if state.truth.haste == Haste::NotYet && state.history.len() + 1 < self.depth {
             actions.extend(events.iter().copied().map(Action::Unseen));
         }
         if state.truth.haste == Haste::Now {
@@ -173,9 +179,71 @@ impl Model for Cluster {
     }
 
     fn next_state(&self, before: &State, action: Action) -> Option<State> {
+        let state = self.step(before, action, None)?;
+        if let Some(violations) = &self.violations
+            && state.truth.broken.is_some()
+        {
+            violations.send(state.clone()).ok()?;
+        }
+        Some(state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always(NO_SILENT_LOSS, |_, state: &State| {
+                state.truth.broken != Some(NO_SILENT_LOSS)
+            }),
+            Property::always(BYSTANDERS, |_, state: &State| {
+                state.truth.broken != Some(BYSTANDERS)
+            }),
+            Property::always(FAILOVER_ENDS, |_, state: &State| {
+                state.truth.broken != Some(FAILOVER_ENDS)
+            }),
+            Property::always(NO_COMMAND, |_, state: &State| {
+                state.truth.broken != Some(NO_COMMAND)
+            }),
+            Property::always(PROXIES_AGREE, |_, state: &State| {
+                state.truth.broken != Some(PROXIES_AGREE)
+            }),
+            Property::always(SAFE_ADVICE, |_, state: &State| {
+                state.truth.broken != Some(SAFE_ADVICE)
+            }),
+        ]
+    }
+}
+
+/// A proxy that has just started. It waits for the first result from every database before it decides.
+fn started(world: &World, control: Option<Control>, previous: Option<&Proxy>, now: Moment) -> Proxy {
+    let mut proxy = Proxy::new(world.system, control, now);
+    if let Some(previous) = previous {
+        proxy.restore(previous, now);
+    }
+    proxy.probe(world, &[0, 1, 2], now);
+    proxy
+}
+
+/// True if an event concerns another server than the leader, and neither completes a failover nor is a service's own election.
+fn is_bystander(truth: &Truth, event: Event, leader: usize) -> bool {
+    let Some(at) = event.server().filter(|at| *at != leader) else {
+        return false;
+    };
+    let world = &truth.world;
+    if world.system.has_manager() {
+        // Without its manager, a leader is safe only while no other server could have taken over.
+        return world.is_manager_up;
+    }
+    let is_elected = world.system == System::Http && world.servers[at].is_promoted;
+    let is_failover = (0..SERVERS).any(|other| other != leader && world.has_taken_the_replica(other, leader));
+    !is_elected && !is_failover
+}
+
+impl Cluster {
+    /// With `imposed`, the judge assesses that choice in place of the one that the watching proxy makes.
+    fn step(&self, before: &State, action: Action, imposed: Option<Choice>) -> Option<State> {
         let mut state = before.clone();
-        state.events += 1;
+        state.history.push(action);
         let leader = state.watching.leader(state.now);
+        state.watching.imposed = imposed;
         let (Action::Probed(event) | Action::Unseen(event)) = action;
         let truth = &mut state.truth;
         truth.world.apply(event, truth.haste == Haste::Now, state.now);
@@ -232,56 +300,6 @@ impl Model for Cluster {
         Some(state)
     }
 
-    fn properties(&self) -> Vec<Property<Self>> {
-        vec![
-            Property::always(NO_SILENT_LOSS, |_, state: &State| {
-                state.truth.broken != Some(NO_SILENT_LOSS)
-            }),
-            Property::always(BYSTANDERS, |_, state: &State| {
-                state.truth.broken != Some(BYSTANDERS)
-            }),
-            Property::always(FAILOVER_ENDS, |_, state: &State| {
-                state.truth.broken != Some(FAILOVER_ENDS)
-            }),
-            Property::always(NO_COMMAND, |_, state: &State| {
-                state.truth.broken != Some(NO_COMMAND)
-            }),
-            Property::always(PROXIES_AGREE, |_, state: &State| {
-                state.truth.broken != Some(PROXIES_AGREE)
-            }),
-            Property::always(SAFE_ADVICE, |_, state: &State| {
-                state.truth.broken != Some(SAFE_ADVICE)
-            }),
-        ]
-    }
-}
-
-/// A proxy that has just started. It waits for the first result from every database before it decides.
-fn started(world: &World, control: Option<Control>, previous: Option<&Proxy>, now: Moment) -> Proxy {
-    let mut proxy = Proxy::new(world.system, control, now);
-    if let Some(previous) = previous {
-        proxy.restore(previous, now);
-    }
-    proxy.probe(world, &[0, 1, 2], now);
-    proxy
-}
-
-/// True if an event concerns another server than the leader, and neither completes a failover nor is a service's own election.
-fn is_bystander(truth: &Truth, event: Event, leader: usize) -> bool {
-    let Some(at) = event.server().filter(|at| *at != leader) else {
-        return false;
-    };
-    let world = &truth.world;
-    if world.system.has_manager() {
-        // Without its manager, a leader is safe only while no other server could have taken over.
-        return world.is_manager_up;
-    }
-    let is_elected = world.system == System::Http && world.servers[at].is_promoted;
-    let is_failover = (0..SERVERS).any(|other| other != leader && world.has_taken_the_replica(other, leader));
-    !is_elected && !is_failover
-}
-
-impl Cluster {
     fn require(&self, truth: &mut Truth, property: &'static str, holds: bool) {
         if !holds && self.only.is_none_or(|only| only == property) {
             truth.broken.get_or_insert(property);
@@ -459,16 +477,16 @@ impl Cluster {
             depth,
             control: None,
             only: None,
+            violations: None,
         }
     }
 }
 
 #[test]
 fn every_sequence_of_events_keeps_the_six_properties() {
-    let depth = std::env::var("BELLWETHER_DEPTH").map_or(3, |depth| depth.parse().unwrap());
     let broken = System::ALL
         .into_iter()
-        .filter_map(|system| Some((system, Cluster::new(system, depth).check()?)));
+        .filter_map(|system| Some((system, Cluster::new(system, 3).check()?)));
     assert_eq!(broken.collect::<Vec<_>>(), []);
 }
 

@@ -13,6 +13,9 @@ use bellwether_core::Moment;
 use crate::Control;
 use crate::world::{Duty, Power, SERVERS, System, World, position};
 
+/// The server that gets the writes, if any.
+pub(crate) type Choice = Option<usize>;
+
 #[derive(Debug, Clone)]
 pub(crate) struct Proxy {
     state: GroupState,
@@ -26,6 +29,8 @@ pub(crate) struct Proxy {
     /// For each primary, the replica that was last seen to have more data.
     ahead: [Option<usize>; SERVERS],
     pub(crate) unreachable: Option<usize>,
+    /// A choice that replaces its own, to find out what the judge would say about it.
+    pub(crate) imposed: Option<Choice>,
 }
 
 const fn member(at: usize) -> Member {
@@ -54,6 +59,7 @@ impl Proxy {
             positions: [0; SERVERS],
             ahead: [None; SERVERS],
             unreachable: None,
+            imposed: None,
         }
     }
 
@@ -68,8 +74,13 @@ impl Proxy {
     }
 
     /// The server that would get a write now.
-    pub(crate) fn leader(&self, now: Moment) -> Option<usize> {
-        Some(self.state.view().leader_at(now)?.member.index())
+    pub(crate) fn leader(&self, now: Moment) -> Choice {
+        (self.imposed).unwrap_or_else(|| Some(self.state.view().leader_at(now)?.member.index()))
+    }
+
+    /// True if both have exactly the same knowledge, including all times.
+    pub(crate) fn knows_the_same_as(&self, other: &Self) -> bool {
+        self.state == other.state
     }
 
     /// The servers that `status` tells the operator to rebuild as replicas of the leader.

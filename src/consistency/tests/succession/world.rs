@@ -126,6 +126,14 @@ pub(crate) enum Event {
     StartProxy,
     /// The second proxy starts with what the first one knows.
     HandOver,
+    /// Nothing happens. Like the following events, this one is used only in the search for twins.
+    Wait,
+    /// The first server is made a replica of the second without getting its data, as when it starts with `REPLICAOF`.
+    Repoint(usize, usize),
+    /// A backup of the second server is started on the first one's host.
+    RestoreFrom(usize, usize),
+    /// Stands for a world in which this server has been writable ever since its first start.
+    StartedWritable(usize),
 }
 
 impl Event {
@@ -142,7 +150,9 @@ impl Event {
             | Self::Restore(at)
             | Self::Promote(at)
             | Self::Demote(at)
-            | Self::Follow(at, _) => Some(at),
+            | Self::Follow(at, _)
+            | Self::Repoint(at, _)
+            | Self::RestoreFrom(at, _) => Some(at),
             _ => None,
         }
     }
@@ -159,7 +169,8 @@ pub(crate) struct World {
     just_started: Option<usize>,
     /// The last event, if it was a promotion.
     last_promotion: Option<Event>,
-    last_history: u8,
+    /// The number of histories that each server has begun.
+    histories: [u8; SERVERS],
     last_process: u8,
     last_write: u8,
 }
@@ -191,7 +202,7 @@ impl World {
             is_manager_up: true,
             just_started: None,
             last_promotion: None,
-            last_history: 1,
+            histories: [0; SERVERS],
             last_process: SERVERS as u8,
             last_write: 1,
         }
@@ -349,10 +360,24 @@ impl World {
                     ..self.servers[source].clone()
                 };
             }
+            Event::StartedWritable(at) => {
+                self.change(Event::RestartWritable(at));
+                self.just_started = None;
+            }
+            Event::Repoint(at, source) => self.servers[at].duty = Duty::ReplicaOf(source),
+            Event::RestoreFrom(at, source) => {
+                self.change(Event::Follow(at, source));
+                self.fork(at);
+            }
             Event::Upgrade(at) => self.upgrade(at),
             Event::LoseManagerState => self.named.1 = 0,
             Event::StopManager => self.is_manager_up = false,
-            Event::Write | Event::Partition(_) | Event::Heal | Event::StartProxy | Event::HandOver => {}
+            Event::Write
+            | Event::Partition(_)
+            | Event::Heal
+            | Event::StartProxy
+            | Event::HandOver
+            | Event::Wait => {}
         }
     }
 
@@ -393,16 +418,16 @@ impl World {
 
     fn restart_empty(&mut self, at: usize) {
         self.start(at);
-        self.last_history += 1;
+        let name = self.new_history(at);
         let server = &mut self.servers[at];
         server.duty = Duty::Primary;
         server.log.clear();
         server.origin = None;
         if self.system.has_timelines() {
-            server.cluster = self.last_history;
+            server.cluster = name;
             server.history = 1;
         } else {
-            server.history = self.last_history;
+            server.history = name;
         }
     }
 
@@ -417,16 +442,22 @@ impl World {
 
     /// Makes a server the primary of a new history. Two copies of PostgreSQL choose the same next timeline.
     fn fork(&mut self, at: usize) {
+        let name = (!self.system.has_timelines()).then(|| self.new_history(at));
         let server = &mut self.servers[at];
         server.duty = Duty::Primary;
         server.origin = Some((server.history, position(&server.log)));
-        if self.system.has_timelines() {
+        if let Some(name) = name {
+            server.history = name;
+        } else {
             server.history += 1;
             server.log.push(Entry::Checkpoint(at));
-        } else {
-            self.last_history += 1;
-            server.history = self.last_history;
         }
+    }
+
+    /// Real names are random, so these must not tell what has happened on other servers.
+    const fn new_history(&mut self, at: usize) -> u8 {
+        self.histories[at] += 1;
+        self.histories[at] * SERVERS as u8 + at as u8
     }
 
     fn upgrade(&mut self, at: usize) {
@@ -438,9 +469,9 @@ impl World {
             replica.power = Power::Down;
         }
         self.start(at);
-        self.last_history += 1;
+        let name = self.new_history(at);
         let server = &mut self.servers[at];
-        server.cluster = self.last_history;
+        server.cluster = name;
         server.history = 1;
         server.origin = None;
         server.log.push(Entry::Checkpoint(at));
