@@ -121,12 +121,16 @@ pub(super) async fn open(
     speaks: Speaks,
     tools: &Toolbox,
     worker: WorkerId,
-) -> Result<(Opened, Option<Box<EndpointTrust>>), ConnectError> {
+) -> Result<(Opened, Option<Box<EndpointTrust>>, u16), ConnectError> {
     let of_mesh = || cluster.mesh_hop(endpoint).map(|hop| Arc::clone(hop.tls.client()));
     let tls = cluster.tls.clone().or_else(of_mesh);
     let version = tls.as_ref().map_or(0, |tls| tls.trust_version());
     let (wheel, http2) = (&tools.wheel, Http2Client::new(tools, cluster.settings.keepalive));
-    let opening = |io| handshakes(io, cluster, endpoint, speaks, http2, worker);
+    let mut local_port = 0;
+    let opening = |io: Io| {
+        local_port = io.local_port().unwrap_or(0);
+        handshakes(io, cluster, endpoint, speaks, http2, worker)
+    };
     let way = Way {
         client,
         is_http: cluster.tls.is_none() && cluster.settings.proxy_protocol.is_none(),
@@ -144,7 +148,7 @@ pub(super) async fn open(
         version,
         until: valid_for.map(|left| wheel.now().plus(left)),
     });
-    Ok((opened, trust.map(Box::new)))
+    Ok((opened, trust.map(Box::new), local_port))
 }
 
 /// Opens a test connection up to the point where a request would follow (PROXY header and TLS), and closes it.

@@ -267,6 +267,14 @@ impl Checkout {
         }
     }
 
+    /// Port of this end of the connection; zero for a Unix socket.
+    pub fn local_port(&self) -> u16 {
+        match &self.lease {
+            PooledConnection::Http1(_, ticket) => ticket.local_port(),
+            PooledConnection::Http2(_, counted) => counted.local_port(),
+        }
+    }
+
     /// Keeps a connection on which the endpoint has reported its load, and returns any other to its pool.
     pub(crate) fn if_it_reports_load(self) -> Option<Self> {
         match self.lease {

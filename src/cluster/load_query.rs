@@ -1,8 +1,9 @@
 //! The caller's side of `least_loaded`: querying the proxies in front of a few endpoints for their load.
 //!
-//! Each request carries [`LOAD`], and a Bellwether that trusts this proxy puts a report into its response. A query is sent only on an
-//! open connection whose last response had such a report, so it never reaches an application, an older sidecar, or whatever has taken
-//! over the address since. It is an `OPTIONS *` with `Max-Forwards: 0`, which a proxy never forwards.
+//! Each request names the port of its connection in [`LOAD`]. A Bellwether that trusts this proxy puts a report into its response if
+//! it sees that port, which shows that no other proxy is in between. A query is sent only on an open connection whose last response had
+//! such a report, so it never reaches an application, an older sidecar, or whatever has taken over the address since. It is an
+//! `OPTIONS *` with `Max-Forwards: 0`, which a proxy never forwards.
 //!
 //! Invariant: a query can only change which endpoint gets the request. Without an answer, that is the default balancer's choice.
 
@@ -25,15 +26,27 @@ use crate::exchange::{Checkout, Exchange};
 use crate::pool::Pools;
 use crate::{Ask, Cluster};
 
-/// Header that requests a report with the value [`WANTED`], and that carries the report in the response.
+/// Header that requests a report, and that carries it in the response.
 pub const LOAD: HeaderName = HeaderName::from_static("x-bellwether-load");
-/// Value of [`LOAD`] in a request. It is no report, in case an application echoes it.
-pub const WANTED: HeaderValue = HeaderValue::from_static("report");
+/// Value of [`LOAD`] in a query.
+const WANTED: HeaderValue = HeaderValue::from_static("report");
+/// Start of its value in other requests. That value is no report, in case an application echoes it.
+const PORT: &str = "port=";
 /// End of a report that recommends queries.
 const QUEUE: &str = ";queue";
 
 /// Time after which an unanswered query is given up, with its connection.
 const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Value of [`LOAD`] in a request that is sent from this port.
+pub fn write_port(port: u16) -> Option<HeaderValue> {
+    HeaderValue::try_from(format!("{PORT}{port}")).ok()
+}
+
+/// The port that a request names in [`LOAD`].
+pub fn read_port(value: &str) -> Option<u16> {
+    value.strip_prefix(PORT)?.parse().ok()
+}
 
 /// Value of [`LOAD`] in a response, such as `3` or `3;queue`.
 pub fn write_report(report: LoadReport) -> Option<HeaderValue> {
@@ -212,7 +225,7 @@ mod tests {
                 Some(report)
             );
         }
-        for nonsense in ["", "report", "-1", "1.5", ";queue", "3;", "3, 4", "99999999999"] {
+        for nonsense in ["", "port=80", "-1", "1.5", ";queue", "3;", "3, 4", "99999999999"] {
             assert_eq!(read_report(nonsense), None, "{nonsense}");
         }
     }

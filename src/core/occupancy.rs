@@ -1,7 +1,7 @@
 //! Occupancy: the load of a server as the proxy in front of it sees it, for callers with `load_balancing: least_loaded`.
 //!
 //! A request counts from its arrival until the head of its response, so open streams and WebSockets do not. One that has waited
-//! many times as long as is usual while the server went on responding to others is waiting for an event, and stops counting too.
+//! for seconds while the server responded to later ones is probably waiting for an event, and stops counting too.
 //!
 //! Querying the load costs CPU, and helps only where requests wait for one another. The proxy does not know the number of workers, so
 //! it measures the effect instead: whether requests that find more others at the server take longer. A server that sees this
@@ -77,19 +77,23 @@ impl Occupancy {
         }
     }
 
-    /// Learns from the response to a request. A server that hangs never gets here, so its requests keep counting.
+    /// Learns from the response to a request.
     pub fn respond(&mut self, arrival: Arrival, now: Moment) {
-        let longest = (LONGEST_WAIT * self.time).max(SHORTEST_PERIOD.as_secs_f32());
-        if now.since(self.period_began).as_secs_f32() >= longest {
-            self.counts = [0, self.counts[0]];
-            self.period += 1;
-            self.period_began = now;
+        match self.period - arrival.period {
+            // It has overtaken all that remain of the period before, which never happens in a queue or at a server that hangs.
+            0 if now.since(self.period_began) >= PERIOD => {
+                self.counts = [0, self.counts[0]];
+                self.period += 1;
+                self.period_began = now;
+            }
+            0 | 1 => {}
+            _ => return,
         }
         self.samples = self.samples.saturating_add(1);
         let weight = 1.0 / self.samples.min(MEMORY) as f32;
         let follow = |mean: &mut f32, value: f32| *mean += weight * (value - *mean);
 
-        let took = now.since(arrival.at).as_secs_f32().clamp(f32::EPSILON, longest);
+        let took = now.since(arrival.at).as_secs_f32().max(f32::EPSILON);
         follow(&mut self.time, took);
         // Bounded, or a few very slow requests would decide alone.
         let delay = took / (took + self.time);
@@ -139,9 +143,8 @@ pub const PATIENCE: Duration = Duration::from_millis(4);
 /// Mean response time below which a query could cost as much time as it saves.
 const QUICK: Duration = Duration::from_millis(10);
 
-/// Length of a period, as a multiple of the mean response time, and its least length.
-const LONGEST_WAIT: f32 = 20.0;
-const SHORTEST_PERIOD: Duration = Duration::from_secs(2);
+/// Least length of a period.
+const PERIOD: Duration = Duration::from_secs(2);
 
 /// Number of responses that the means cover, and the multiple of it for which a recommendation lasts.
 const MEMORY: u32 = 256;
@@ -181,6 +184,31 @@ mod tests {
         assert_eq!(server.report().requests, 1, "it is not subtracted twice");
         server.leave(later);
         assert_eq!(server.report().requests, 0);
+    }
+
+    #[test]
+    fn long_polls_do_not_count_however_many_of_the_responses_are_theirs() {
+        let (mut server, mut polls) = (Occupancy::default(), std::collections::VecDeque::new());
+        for second in 0..100 {
+            polls.push_back(server.arrive(at(second * 1_000)));
+            if let Some(poll) = polls.pop_front_if(|_| second >= 25) {
+                server.respond(poll, at(second * 1_000));
+                server.leave(poll);
+            }
+            serve(&mut server, second * 1_000, second * 1_000 + 300);
+            assert!(server.report().requests <= 5, "after {second} s");
+        }
+    }
+
+    #[test]
+    fn a_queue_of_slow_requests_keeps_counting() {
+        let mut server = Occupancy::default();
+        let queue: Vec<_> = (0..10).map(|_| server.arrive(at(0))).collect();
+        for (done, arrival) in (1..).zip(queue) {
+            server.respond(arrival, at(u64::from(done) * 5_000));
+            server.leave(arrival);
+            assert_eq!(server.report().requests, 10 - done);
+        }
     }
 
     #[test]

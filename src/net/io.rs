@@ -308,6 +308,11 @@ impl Io {
         matches!(self.lowest().0, IoKind::Unix(_))
     }
 
+    /// Port of this end of a TCP connection, with or without TLS.
+    pub fn local_port(&self) -> Option<u16> {
+        Some(self.lowest().as_tcp()?.local_addr().ok()?.port())
+    }
+
     /// Has the kernel accept writes only while fewer bytes than these are unsent (`TCP_NOTSENT_LOWAT`), where it can.
     pub fn limit_unsent(&self, bytes: u32) {
         if let Some(stream) = self.lowest().as_tcp() {

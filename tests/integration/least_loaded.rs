@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::net::TcpStream;
 
-use crate::support::client::{Client, ask, get, request};
+use crate::support::client::{Client, Stream, ask, get, request};
 use crate::support::proxy::{Proxy, proxy, to, with};
 use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async};
 
 const LOAD: &str = "x-bellwether-load";
-const WANTED: &str = "x-bellwether-load: report\r\n";
 const QUERY: &str = "x-bellwether-load: report\r\nmax-forwards: 0\r\n";
 const LEAST_LOADED: &str = "    load_balancing: least_loaded\n";
 
@@ -80,6 +80,17 @@ async fn report(address: SocketAddr, fields: &str) -> Option<String> {
     answer.fields.get(LOAD).map(str::to_owned)
 }
 
+/// The report in the response to an ordinary request, which names the port of its connection, plus `offset`.
+async fn report_beside(address: SocketAddr, target: &str, offset: u16) -> Option<String> {
+    let socket = TcpStream::connect(address).await.unwrap();
+    let port = socket.local_addr().unwrap().port() - offset;
+    let fields = format!("{LOAD}: port={port}\r\n");
+    let answer = Client::over(Stream::Tcp(socket))
+        .ask("GET", target, &fields, b"")
+        .await;
+    answer.fields.get(LOAD).map(str::to_owned)
+}
+
 fn queries(upstream: &Upstream) -> usize {
     let received = upstream.received();
     received
@@ -119,10 +130,7 @@ async fn the_report_counts_the_waiting_requests_of_all_callers_but_no_stream() {
     .await;
 
     assert_eq!(
-        ask(sidecar.web(), "GET", "/last", WANTED, b"")
-            .await
-            .fields
-            .get(LOAD),
+        report_beside(sidecar.web(), "/last", 0).await.as_deref(),
         Some("0")
     );
     assert_eq!(get(sidecar.web(), "/").await.fields.get(LOAD), None);
@@ -144,20 +152,16 @@ async fn strangers_and_visitors_learn_nothing_about_the_load() {
         sidecar(&application).await,
     );
     assert_eq!(report(untrusting.web(), QUERY).await, None);
-    assert_eq!(
-        ask(untrusting.web(), "GET", "/", WANTED, b"")
-            .await
-            .fields
-            .get(LOAD),
-        None
-    );
+    assert_eq!(report_beside(untrusting.web(), "/", 0).await, None);
 
     report(sidecar.web(), QUERY).await;
     let _held = hold(sidecar.web(), "/hold").await;
     eventually("it has arrived", || application.requests() == 2).await;
     assert_eq!(report(sidecar.web(), QUERY).await.as_deref(), Some("1"));
     let of_visitor = format!("{QUERY}x-forwarded-for: 203.0.113.7\r\n");
-    assert_eq!(report(sidecar.web(), &of_visitor).await.as_deref(), Some("0"));
+    assert_eq!(report(sidecar.web(), &of_visitor).await, None);
+    // Another proxy in between would be sent the queries, and might pass them to an application.
+    assert_eq!(report_beside(sidecar.web(), "/", 1).await, None);
     assert_eq!(queries(&application), 0);
 }
 
@@ -168,12 +172,10 @@ async fn requests_avoid_a_server_that_other_callers_keep_busy() {
     let addresses = sidecars.each_ref().map(Proxy::web);
     eventually_async("a queue has been seen", || async {
         for _ in 0..8 {
-            ask(addresses[1], "GET", "/work", WANTED, b"").await;
+            report_beside(addresses[1], "/work", 0).await;
         }
-        let burst = join_all((0..8).map(|_| ask(addresses[1], "GET", "/work", WANTED, b""))).await;
-        burst
-            .iter()
-            .any(|answer| answer.fields.get(LOAD) == Some("0;queue"))
+        let burst = join_all((0..8).map(|_| report_beside(addresses[1], "/work", 0))).await;
+        burst.iter().any(|report| report.as_deref() == Some("0;queue"))
     })
     .await;
     report(addresses[0], QUERY).await;
@@ -223,7 +225,7 @@ async fn only_least_loaded_queries_and_only_where_there_is_a_queue() {
 async fn an_endpoint_that_cannot_report_loses_no_request_and_its_application_gets_no_query() {
     let (plain, echoing) = (
         Upstream::named("plain"),
-        reporting("echoing", "report", Some("0")),
+        reporting("echoing", "port=4000", Some("0")),
     );
     let (frozen, odd) = (
         reporting("frozen", "0;queue", None),

@@ -205,9 +205,10 @@ impl Pool {
         cluster
             .metrics
             .connect_ended(worker, result, wheel.now().since(started));
-        let (opened, trust) =
+        let (opened, trust, local_port) =
             opened.inspect_err(|_| _ = self.opening.failures.fetch_add(1, Ordering::Relaxed))?;
         guard.trust = trust;
+        guard.local_port = local_port;
         guard.moved(ConnectionState::Active);
         self.opening
             .chose_http1

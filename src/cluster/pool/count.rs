@@ -59,6 +59,8 @@ pub(super) struct OpenConnection {
     is_unanswered: bool,
     /// True if the last response had a report of the endpoint's load, so that a query is safe to send.
     pub(super) reports_load: bool,
+    /// Zero for a Unix socket.
+    pub(super) local_port: u16,
     /// None without TLS.
     pub(super) trust: Option<Box<EndpointTrust>>,
     /// The endpoint's drill when the connection was opened. The connection is reused only while that stays the same.
@@ -90,6 +92,7 @@ impl OpenConnection {
             is_kept: false,
             is_unanswered: false,
             reports_load: false,
+            local_port: 0,
             trust: None,
             drill: endpoint.drill.setting(),
         })

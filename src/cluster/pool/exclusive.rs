@@ -228,6 +228,10 @@ impl PoolTicket {
         }
     }
 
+    pub(crate) const fn local_port(&self) -> u16 {
+        self.guard.local_port
+    }
+
     pub(crate) const fn reports_load(&self) -> bool {
         self.guard.reports_load
     }

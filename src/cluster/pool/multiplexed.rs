@@ -92,6 +92,10 @@ impl StreamLease {
         !self.0.is_blamed.swap(true, Ordering::Relaxed)
     }
 
+    pub(crate) fn local_port(&self) -> u16 {
+        self.0.guard.lock().local_port
+    }
+
     pub(crate) fn reports_load(&self) -> bool {
         self.0.guard.lock().reports_load
     }

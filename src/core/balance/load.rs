@@ -378,13 +378,6 @@ impl Load {
             .saturating_sub(self.tunnels.load(Ordering::Relaxed))
     }
 
-    /// Like [`Load::requests`], but responses that have begun count only once for each doubling. A few may each occupy a worker, whereas
-    /// hundreds are mostly idle streams, and a new endpoint without any would get every request until it had as long a queue.
-    pub(super) fn busyness(&self) -> u32 {
-        let waiting = self.waiting();
-        waiting + self.requests().saturating_sub(waiting).bit_width()
-    }
-
     /// Number of attempts that wait for the head of a response.
     #[must_use]
     pub fn waiting(&self) -> u32 {

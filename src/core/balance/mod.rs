@@ -407,7 +407,7 @@ impl PolicyState {
             Self::LeastRequest => least_request::pick(tier, members, now, rng),
             Self::PeakEwma(turns, typical) => {
                 let first = turns.pick(tier, members, now, rng)?;
-                let requests = |slot| tier.load(slot, members).busyness();
+                let requests = |slot| tier.load(slot, members).requests();
                 let standard = typical.get(tier, members, now, rng);
                 let comparison = Comparison::new(tier, first, requests(first), members, standard, now);
                 let limit = comparison.limit();
@@ -415,7 +415,7 @@ impl PolicyState {
                     return Some(first);
                 }
                 let rivals = (tier.rivals(first, members, now, rng)).map(|slot| (slot, requests(slot)));
-                let cost = |load: &Load, requests| comparison.cost(load, requests);
+                let cost = |load: &Load, requests| comparison.cost(load, comparison.credible(requests));
                 Some(tier.challenge(first, limit, rivals, members, now, cost))
             }
             Self::RingHash(ring, bound) => {

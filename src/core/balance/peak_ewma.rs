@@ -39,6 +39,7 @@ pub(super) struct Comparison<'a> {
     margin: f32,
     /// The following are those of the endpoint whose turn it is.
     load: &'a Load,
+    requests: f32,
     queue: f32,
     slowness: f32,
     success: f32,
@@ -55,12 +56,14 @@ impl<'a> Comparison<'a> {
         now: Moment,
     ) -> Self {
         let load = tier.load(first, members);
-        let (queue, slowness) = standard.judge(load, requests as f32 / tier.weight(first), now);
+        let requests = requests as f32 / tier.weight(first);
+        let (queue, slowness) = standard.judge(load, requests, now);
         Self {
             standard,
             now,
             margin: tier.margin(),
             load,
+            requests,
             queue,
             slowness,
             success: load.success(now).max(SUCCESS_FLOOR),
@@ -70,6 +73,17 @@ impl<'a> Comparison<'a> {
     /// Cost below which a rival takes the request. No rival costs less than 1.
     pub(super) fn limit(&self) -> f32 {
         self.queue * self.slowness / (self.success * self.success)
+    }
+
+    /// The number of requests by which a rival that has `requests` of this proxy is judged.
+    ///
+    /// Least connections keeps real queues about equal, so a large difference is mostly made of long polls and streams. A new endpoint
+    /// has none of those, and would get every request until its queue was as long as their number. A real backlog shows as slowness.
+    pub(super) fn credible(&self, requests: f32) -> f32 {
+        match requests > FEW && self.requests - requests > FEW {
+            true => self.queue - 1.0,
+            false => requests,
+        }
     }
 
     pub(super) fn cost(&self, load: &Load, requests: f32) -> f32 {
@@ -218,6 +232,9 @@ fn median(tier: &Tier, members: &impl Members, rest: f32, now: Moment, rng: &mut
 
 /// Factor beyond which one endpoint is clearly slower, or clearly more expensive, than another.
 const CLEARLY: f32 = 2.0;
+
+/// Number of requests by which real queues differ, and up to which a queue is too short to be a flood.
+const FEW: f32 = 2.0;
 
 /// Share of a challenger's successes below which an endpoint clearly fails more often.
 const FAILS_MORE: f32 = 0.9;

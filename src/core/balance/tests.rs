@@ -218,17 +218,22 @@ fn open_tunnels_do_not_make_a_member_look_busy() {
 }
 
 #[test]
-fn a_new_member_beside_idle_streams_gets_no_long_queue() {
-    let (fixture, balancer) = (Fixture::new(3), balancer(BalancePolicy::PeakEwma, &[1; 3]));
-    for load in fixture.loads[1..].iter().flat_map(|load| [load; 200]) {
-        load.begin(Moment::ZERO);
-        load.heard(Moment::ZERO);
+fn a_new_member_beside_long_polls_gets_no_long_queue() {
+    for (policy, most) in [
+        (BalancePolicy::PeakEwma, 10..=13),
+        (BalancePolicy::LeastRequest, 30..=30),
+    ] {
+        let (fixture, balancer) = (Fixture::new(3), balancer(policy, &[1; 3]));
+        for load in fixture.loads[1..].iter().flat_map(|load| [load; 50]) {
+            load.begin(Moment::ZERO);
+        }
+        let mut rng = Prng::new(1);
+        for _ in 0..30 {
+            fixture.loads[balancer.pick(&fixture, None, Moment::ZERO, &mut rng).unwrap()].begin(Moment::ZERO);
+        }
+        let queue = fixture.loads[0].waiting();
+        assert!(most.contains(&queue), "{policy:?}: {queue}");
     }
-    let mut rng = Prng::new(1);
-    for _ in 0..30 {
-        fixture.loads[balancer.pick(&fixture, None, Moment::ZERO, &mut rng).unwrap()].begin(Moment::ZERO);
-    }
-    assert!(fixture.loads[0].waiting() <= 16);
 }
 
 #[test]
@@ -362,7 +367,7 @@ fn a_member_that_hangs_is_picked_no_more_once_it_has_been_silent_for_longer_than
             .filter(|_| balancer.pick(&fixture, None, now, &mut rng) == Some(0))
             .count()
     };
-    assert_eq!(picks(at(1000)), 100, "it is the least busy");
+    assert!(picks(at(1000)) >= 30, "it has its turns");
     for load in &fixture.loads[1..] {
         load.heard(at(1100));
     }

@@ -25,7 +25,7 @@ use crate::forward::upgrade::{self, Translated};
 use bellwether_cluster::connect::ConnectError;
 use bellwether_cluster::exchange::{Checkout, Exchange, falls_back_to_http1, refused_late};
 use bellwether_cluster::pool::{Freshness, Pools};
-use bellwether_cluster::{Cluster, Endpoint};
+use bellwether_cluster::{Cluster, Endpoint, load_query};
 use bellwether_headers::HeaderFlags;
 use bellwether_message::forwarded::Trust;
 use bellwether_message::grpc::GrpcCode;
@@ -207,7 +207,7 @@ pub(crate) async fn attempt(
         upstream: worker.tools.wheel.now().since(started),
     };
     cx.phase.set(Phase::Send);
-    let translated = match start(cx, request, checkout, &mut rest) {
+    let translated = match start(cx, cluster, request, checkout, &mut rest) {
         Ok(translated) => translated,
         Err(error) => return Err(not_started(endpoint, &error).reported(rest.attempt)),
     };
@@ -443,20 +443,26 @@ async fn check_out(
 /// Starts the exchange in the protocol of the connection.
 fn start(
     cx: &RequestCx,
+    cluster: &Cluster,
     request: &UpstreamRequest<'_>,
     checkout: Checkout,
     rest: &mut Streaming,
 ) -> Result<Option<Box<Translated>>, ExchangeError> {
-    if request.upgrade.is_some() || rest.attempt.span.is_some() || cx.replay.awaits_continue() {
-        return start_edited(cx, request, checkout, rest);
+    if request.upgrade.is_some()
+        || rest.attempt.span.is_some()
+        || cx.replay.awaits_continue()
+        || cluster.wants_load_reports()
+    {
+        return start_edited(cx, cluster, request, checkout, rest);
     }
     rest.exchange = Exchange::start(checkout, &request.outgoing(), cx.replay.attempt())?;
     Ok(None)
 }
 
-/// Starts an exchange whose head depends on the attempt: it has an upgrade, a span or an expectation.
+/// Starts an exchange whose head depends on the attempt: it has an upgrade, a span, an expectation or a request for a load report.
 fn start_edited(
     cx: &RequestCx,
+    cluster: &Cluster,
     request: &UpstreamRequest<'_>,
     checkout: Checkout,
     rest: &mut Streaming,
@@ -485,6 +491,14 @@ fn start_edited(
         expecting = outgoing.added.clone();
         expecting.append(expect::EXPECT.0, expect::EXPECT.1);
         outgoing.added = &expecting;
+    }
+    let mut with_port;
+    if cluster.wants_load_reports()
+        && let Some(port) = load_query::write_port(checkout.local_port())
+    {
+        with_port = outgoing.added.clone_with_room(1, 32);
+        with_port.append(load_query::LOAD, port);
+        outgoing.added = &with_port;
     }
     rest.exchange = Exchange::start(checkout, &outgoing, body)?;
     Ok(translated)

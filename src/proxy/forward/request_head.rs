@@ -14,7 +14,7 @@ use http::{HeaderName, HeaderValue, Method, header};
 use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::{admit, extras};
-use bellwether_cluster::{Cluster, load_query};
+use bellwether_cluster::Cluster;
 use bellwether_headers::{Headers, ValueRef};
 use bellwether_message::{deadline, hygiene, reply};
 use bellwether_snapshot::{EXPIRED, Route};
@@ -145,9 +145,6 @@ impl<'a> RequestHead<'a> {
         if cx.attempts > 0 {
             self.headers
                 .insert(admit::ATTEMPT, HeaderValue::from(cx.attempts + 1));
-        }
-        if cluster.wants_load_reports() {
-            self.added.insert(load_query::LOAD, load_query::WANTED);
         }
         if self.request.route.rewrite.is_some() || self.request.entered.host.is_empty() {
             self.write_host(cx, cluster, index)?;

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bellwether_cluster::load_query::{LOAD, write_report};
+use bellwether_cluster::load_query::{LOAD, read_port, write_report};
 use bellwether_core::Moment;
 use bellwether_core::occupancy::{Arrival, LoadReport, Occupancy};
 use bellwether_headers::{HeaderFlags, Headers};
@@ -51,20 +51,25 @@ pub(super) fn serve(
 ) -> LocalFuture<Reply<Body>> {
     let request = &mut inbound.request;
     let is_authenticated = peer.tls.as_ref().is_some_and(|tls| tls.chain.is_some());
-    let wants_report = request.headers.contains_key(LOAD)
-        && match view.hop.trust() {
-            Trust::Trusted => true,
-            Trust::Sidecar => is_authenticated,
-            Trust::Untrusted => false,
-        };
+    let is_trusted = match view.hop.trust() {
+        Trust::Trusted => true,
+        Trust::Sidecar => is_authenticated,
+        Trust::Untrusted => false,
+    };
+    let wanted = request.headers.get(LOAD).filter(|_| is_trusted);
+    let port = peer.peer.ip().map_or(0, |address| address.port());
+    let wants_report = wanted.and_then(|value| read_port(value.as_str()?)) == Some(port);
+    // A load balancer passes on what its visitors send.
+    let is_query = wanted.is_some()
+        && request.method == Method::OPTIONS
+        && request.uri.path() == "*"
+        && !view.trusted().reports_other_client(view.client, &request.headers);
     request.headers.remove(LOAD);
     let load = &counts.load;
-    if wants_report && !load.is_counted.load(Ordering::Relaxed) {
+    if (wants_report || is_query) && !load.is_counted.load(Ordering::Relaxed) {
         load.is_counted.store(true, Ordering::Relaxed);
     }
-    let is_query = wants_report && request.method == Method::OPTIONS && request.uri.path() == "*";
-    // A load balancer passes on what its visitors send.
-    if is_query && !view.trusted().reports_other_client(view.client, &request.headers) {
+    if is_query {
         return Box::pin(std::future::ready(answer(load.occupancy.lock().report())));
     }
     let counted = Counted {
@@ -75,16 +80,10 @@ pub(super) fn serve(
     let worker = Rc::clone(worker);
     Box::pin(async move {
         let mut reply = serving.await;
-        let report = counted.respond(worker.tools.wheel.now());
+        let counts = counted.respond(worker.tools.wheel.now());
         if wants_report {
-            // The number is for queries. This response may go on to a visitor, and only says that queries are answered.
-            add_report(
-                &mut reply.head.headers,
-                LoadReport {
-                    requests: 0,
-                    ..report
-                },
-            );
+            let report = counts.load.occupancy.lock().report();
+            add_report(&mut reply.head.headers, report);
         }
         reply
     })
@@ -97,10 +96,9 @@ struct Counted {
 }
 
 impl Counted {
-    fn respond(self, now: Moment) -> LoadReport {
-        let mut occupancy = self.counts.load.occupancy.lock();
-        occupancy.respond(self.arrival, now);
-        occupancy.report()
+    fn respond(self, now: Moment) -> Arc<ListenerCounts> {
+        self.counts.load.occupancy.lock().respond(self.arrival, now);
+        Arc::clone(&self.counts)
     }
 }
 
