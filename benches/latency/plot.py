@@ -2,6 +2,8 @@
 """Draws the 90th percentiles that run.py measured as one SVG, with a group of bars for each row.
 
     benches/latency/plot.py latency.json --output docs/latency.svg
+
+With several files, a later one replaces the rows that it repeats.
 """
 
 import argparse
@@ -29,14 +31,14 @@ BARS = {
 LABEL_WIDTH = 172
 #: This leaves room for the figure behind the longest bar.
 FIGURE_WIDTH = 62
-TOP = 84
+TOP = 100
 LINE = 26
 
 
-def headings(row: Row) -> tuple[str, str]:
+def headings(row: Row) -> tuple[str, str, str]:
     callers = "One proxy" if row.callers == 1 else f"{row.callers} callers" + (" in a mesh" if row.mesh else "")
     workers = "1 worker" if row.workers == 1 else f"{row.workers} workers"
-    return f"{callers}, {row.load:.0%} load", f"{row.servers} {row.server.title()} servers, {workers} each"
+    return f"{callers}, {row.load:.0%} load", f"{row.servers} {row.server.title()} servers, {workers} each", f"requests of {row.mean * 1000:g} ms on average"
 
 
 def draw(rows: list[Json]) -> str:
@@ -46,8 +48,9 @@ def draw(rows: list[Json]) -> str:
     parts = [text(0, 16, title, "start", "bold")]
     for number, measured in enumerate(rows):
         left = LABEL_WIDTH + number * column
-        heading, servers = headings(Row(**measured["row"]))
-        parts += [text(left, TOP - 34, heading, "start", "bold"), text(left, TOP - 16, servers, "start")]
+        heading, servers, requests = headings(Row(**measured["row"]))
+        parts.append(text(left, TOP - 50, heading, "start", "bold"))
+        parts += [text(left, TOP - 32, servers, "start"), text(left, TOP - 15, requests, "start")]
         for line, (contender, (colour, opacity)) in enumerate(BARS.items()):
             y, p90 = TOP + line * LINE, measured["results"][contender]["p90"]
             weight = "bold" if contender == "least_loaded" else "normal"
@@ -61,18 +64,18 @@ def draw(rows: list[Json]) -> str:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("file", type=Path, help="the results of run.py")
+    parser.add_argument("files", type=Path, nargs="+", help="results of run.py")
     parser.add_argument("--output", type=Path, required=True)
     parser.add_argument("--rows", default="one-90,many-80,many-70", help="up to three rows (one-90,many-80,many-70)")
     options = parser.parse_args()
     try:
-        measured = json.loads(options.file.read_text())["rows"]
+        measured = {name: row for file in options.files for name, row in json.loads(file.read_text())["rows"].items()}
         rows = [measured[name] for name in options.rows.split(",")]
         results = [row["results"][contender] for row in rows for contender in BARS]
     except (OSError, ValueError) as problem:
-        sys.exit(f"plot: cannot read {options.file} as results of run.py: {problem}")
+        sys.exit(f"plot: cannot read the results of run.py: {problem}")
     except KeyError as missing:
-        sys.exit(f"plot: {options.file} has no result for {missing}")
+        sys.exit(f"plot: there is no result for {missing}")
     if any(result.get("distorted") or result["p90"] == math.inf for result in results):
         sys.exit("plot: a row is distorted, or a tenth of its requests failed. Run it again on an idle machine.")
     options.output.write_text(draw(rows))

@@ -39,20 +39,21 @@ class Row:
         return self.load * self.servers * self.workers / self.mean
 
 
+#: Rows with many callers or workers have slower requests, so that all contenders together leave room on two cores.
 ROWS = {
     "one-70": Row("node", callers=1, servers=8, workers=1, load=0.7),
     "one-90": Row("gunicorn", callers=1, servers=8, workers=2, load=0.9),
-    "many-80": Row("gunicorn", callers=30, servers=8, workers=2, load=0.8),
+    "many-80": Row("gunicorn", callers=30, servers=8, workers=2, load=0.8, mean=0.2),
     "many-70": Row("node", callers=30, servers=8, workers=1, load=0.7),
-    "mesh": Row("gunicorn", callers=30, servers=8, workers=2, load=0.8, mesh=True),
-    # In these rows, requests hardly wait for one another. The rates are as high as two cores allow for all contenders together.
-    "many-workers": Row("puma", callers=30, servers=8, workers=16, load=0.7, mean=0.7),
+    "mesh": Row("gunicorn", callers=30, servers=8, workers=2, load=0.8, mean=0.2, mesh=True),
+    # In these rows, requests hardly wait for one another.
+    "many-workers": Row("puma", callers=30, servers=8, workers=16, load=0.7, mean=1.2),
     "light": Row("gunicorn", callers=30, servers=8, workers=2, load=0.2),
-    "quick": Row("node", callers=30, servers=8, workers=1, load=0.04, mean=0.001),
+    "quick": Row("node", callers=30, servers=8, workers=1, load=0.02, mean=0.001),
     # Bellwether was not tuned for these shapes.
     "small": Row("puma", callers=5, servers=3, workers=4, load=0.85),
-    "steady": Row("node", callers=12, servers=20, workers=1, load=0.75, mean=0.15, sigma=0.25),
-    "wide": Row("puma", callers=10, servers=12, workers=3, load=0.75, mean=0.25, sigma=1.4),
+    "steady": Row("node", callers=12, servers=20, workers=1, load=0.75, mean=0.2, sigma=0.25),
+    "wide": Row("puma", callers=10, servers=12, workers=3, load=0.75, mean=0.35, sigma=1.4),
 }
 
 
