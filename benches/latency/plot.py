@@ -28,9 +28,9 @@ BARS = {
     "least_loaded": (STYLES["bellwether"].colour, 1),
     IDEAL: (INK, 0.6),
 }
-LABEL_WIDTH = 172
+LABEL_WIDTH = 200
 #: This leaves room for the figure behind the longest bar.
-FIGURE_WIDTH = 62
+FIGURE_WIDTH = 84
 TOP = 100
 LINE = 26
 
@@ -38,16 +38,16 @@ LINE = 26
 def headings(row: Row) -> tuple[str, str, str]:
     callers = "One proxy" if row.callers == 1 else f"{row.callers} callers" + (" in a mesh" if row.mesh else "")
     workers = "1 worker" if row.workers == 1 else f"{row.workers} workers"
-    return f"{callers}, {row.load:.0%} load", f"{row.servers} {row.server.title()} servers, {workers} each", f"requests of {row.mean * 1000:g} ms on average"
+    return f"{callers}, {row.load:.0%} load", f"{row.servers} × {row.server.title()}, {workers}", f"{row.mean * 1000:g} ms per request"
 
 
 def draw(rows: list[Json]) -> str:
-    title = "Response time at the 90th percentile (shorter is better)"
+    title = "Response time at the 90th percentile (each column has its own scale)"
     column = (WIDTH - LABEL_WIDTH) / len(rows)
-    scale = (column - FIGURE_WIDTH) / max(measured["results"][contender]["p90"] for measured in rows for contender in BARS)
     parts = [text(0, 16, title, "start", "bold")]
     for number, measured in enumerate(rows):
         left = LABEL_WIDTH + number * column
+        scale = (column - FIGURE_WIDTH) / max(measured["results"][contender]["p90"] for contender in BARS)
         heading, servers, requests = headings(Row(**measured["row"]))
         parts.append(text(left, TOP - 50, heading, "start", "bold"))
         parts += [text(left, TOP - 32, servers, "start"), text(left, TOP - 15, requests, "start")]
