@@ -33,10 +33,11 @@ pub struct Occupancy {
     samples: u32,
     /// Mean response time in seconds.
     time: f32,
-    /// Means of a request's place (1 if it found no other), of its delay (0 to 1), and of their product.
+    /// Means of a request's place (1 if it found no other), of its delay (0 to 1), of their product and of their squares.
     place: f32,
     delay: f32,
     product: f32,
+    squares: [f32; 2],
     /// Number of further responses for which queries are recommended.
     recommended_for: u32,
 }
@@ -101,9 +102,14 @@ impl Occupancy {
         follow(&mut self.place, place);
         follow(&mut self.delay, delay);
         follow(&mut self.product, place * delay);
+        follow(&mut self.squares[0], place * place);
+        follow(&mut self.squares[1], delay * delay);
 
-        let effect = self.product / (self.place * self.delay) - 1.0;
-        let is_clear = effect > LEAST_EFFECT.max(FIRST_EFFECT * weight.sqrt());
+        let covariance = self.product - self.place * self.delay;
+        let variances = (self.squares[0] - self.place.powi(2)) * (self.squares[1] - self.delay.powi(2));
+        let correlation = LEAST_CORRELATION.max(STANDARD_ERRORS * weight.sqrt());
+        let is_clear = covariance > LEAST_EFFECT * self.place * self.delay
+            && covariance > correlation * variances.sqrt();
         self.recommended_for = match is_clear && self.time >= QUICK.as_secs_f32() {
             true => self.samples.min(MEMORY) * LASTING,
             false => self.recommended_for.saturating_sub(1),
@@ -150,10 +156,13 @@ const PERIOD: Duration = Duration::from_secs(2);
 const MEMORY: u32 = 256;
 const LASTING: u32 = 16;
 
-/// Relative covariance of place and delay from which queries pay. Without queries, two workers show about 0.3 at 80 % load, and 0.03
-/// at 20 %. Few samples have to show more, starting from the second value.
-const LEAST_EFFECT: f32 = 0.15;
-const FIRST_EFFECT: f32 = 1.3;
+/// Covariance of place and delay, relative to their means, below which the waits are too short to be worth a query.
+const LEAST_EFFECT: f32 = 0.08;
+
+/// Correlation of place and delay that rules out chance, and the number of standard errors that few samples have to show. A few very
+/// slow requests in a row can give a nearly idle server a correlation of 0.4.
+const LEAST_CORRELATION: f32 = 0.45;
+const STANDARD_ERRORS: f32 = 3.6;
 
 #[cfg(test)]
 mod tests {

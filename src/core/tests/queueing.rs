@@ -183,6 +183,17 @@ fn reported_load_halves_the_wait_of_many_callers() {
 }
 
 #[test]
+fn queries_also_begin_for_steady_or_very_uneven_requests() {
+    for (sigma, workers) in [(0.25, 1), (1.4, 3)] {
+        let service = Service {
+            sigma,
+            ..service(12, workers, 0.75)
+        };
+        assert!(against_least_connections(service, BalancePolicy::LeastLoaded) < 0.8);
+    }
+}
+
+#[test]
 fn nobody_is_queried_where_requests_do_not_wait() {
     for service in [service(30, 16, 0.8), service(30, 16, 0.2), service(30, 2, 0.2)] {
         let outcome = run(service, Some(BalancePolicy::LeastLoaded));
