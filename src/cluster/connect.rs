@@ -501,7 +501,7 @@ mod tests {
                 WorkerId::new(0),
             )
             .await;
-            assert!(matches!(opened, Ok((Opened::Http1(_), _))));
+            assert!(matches!(opened, Ok((Opened::Http1(_), ..))));
             let (said, _) = world.accept().await.receive().await;
             assert_eq!(said, "PROXY TCP4 192.0.2.1 192.0.2.2 1000 443\r\n");
             // A health check has no client connection.
