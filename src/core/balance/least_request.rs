@@ -17,5 +17,9 @@ pub(super) fn pick(tier: &Tier, members: &impl Members, now: Moment, rng: &mut P
         return Some(first);
     }
     let rivals = (tier.rivals(first, members, now, rng)).map(|slot| (slot, in_flight(slot)));
-    Some(tier.challenge(first, limit, rivals, members, now, |_, requests| requests + 1.0))
+    Some(
+        tier.challenge(first, limit, rivals, members, now, |_, requests, _| {
+            requests + 1.0
+        }),
+    )
 }

@@ -446,13 +446,13 @@ impl Load {
 
     /// Time in seconds for which attempts have waited without any response; 0 if none waits.
     #[must_use]
+    #[inline]
     pub fn silence(&self, now: Moment) -> f32 {
         // Ordering: Relaxed; a pick is a guess anyway.
         if self.waiting.load(Ordering::Relaxed) == 0 {
             return 0.0;
         }
-        let since = Moment::from_nanos(self.quiet_since.load(Ordering::Relaxed));
-        now.since(since).as_secs_f32()
+        seconds_since(self.quiet_since.load(Ordering::Relaxed), now)
     }
 
     /// Expected response time in seconds at `now`, at least a millisecond; `None` before the first sample.
@@ -472,16 +472,17 @@ impl Load {
     }
 
     /// Shortest of the last four response times, in seconds.
+    #[inline]
     pub(super) fn quickest(&self) -> f32 {
         // Ordering: Relaxed; a pick is a guess anyway.
         f32::from(least_of_four(self.latest.load(Ordering::Relaxed))) / 1000.0
     }
 
     /// Time in seconds since the latest attempt began.
+    #[inline]
     pub(super) fn since_picked(&self, now: Moment) -> f32 {
         // Ordering: Relaxed; a lone value.
-        let picked = Moment::from_nanos(self.picked.load(Ordering::Relaxed));
-        now.since(picked).as_secs_f32()
+        seconds_since(self.picked.load(Ordering::Relaxed), now)
     }
 
     /// Estimate after the last sample, in seconds.
@@ -577,6 +578,12 @@ fn observed(word: u64, rtt: f32, now: u32, observation: SampleEffect) -> Option<
     }
     let kept = kept(stamp, now).min(MOST_KEPT);
     Some(pack(value * kept + rtt * (1.0 - kept), now))
+}
+
+/// Without a `Duration`, whose division each pick would pay for several times.
+#[inline]
+fn seconds_since(nanos: u64, now: Moment) -> f32 {
+    now.as_nanos().saturating_sub(nanos).cast_signed() as f32 * 1e-9
 }
 
 fn least_of_four(word: u64) -> u16 {

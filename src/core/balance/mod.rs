@@ -322,7 +322,7 @@ impl Balancer {
         let comparison = Comparison::new(tier, slot, requests, members, standard, now);
         let rivals = (reports.iter().filter(|(index, _)| *index != first))
             .filter_map(|&(index, requests)| Some((tier.slot_of(index)?, requests)));
-        let cost = |load: &Load, requests| comparison.cost(load, requests);
+        let cost = |load: &Load, requests, limit| comparison.cost(load, requests, limit);
         tier.member(tier.challenge(slot, comparison.limit(), rivals, members, now, cost))
     }
 
@@ -415,7 +415,9 @@ impl PolicyState {
                     return Some(first);
                 }
                 let rivals = (tier.rivals(first, members, now, rng)).map(|slot| (slot, requests(slot)));
-                let cost = |load: &Load, requests| comparison.cost(load, comparison.credible(requests));
+                let cost = |load: &Load, requests, limit| {
+                    comparison.cost(load, comparison.credible(requests), limit)
+                };
                 Some(tier.challenge(first, limit, rivals, members, now, cost))
             }
             Self::RingHash(ring, bound) => {

@@ -57,15 +57,14 @@ impl<'a> Comparison<'a> {
     ) -> Self {
         let load = tier.load(first, members);
         let requests = requests as f32 / tier.weight(first);
-        let (queue, slowness) = standard.judge(load, requests, now);
         Self {
             standard,
             now,
             margin: tier.margin(),
             load,
             requests,
-            queue,
-            slowness,
+            queue: standard.queue(load, requests, now),
+            slowness: standard.slowness(load, now),
             success: load.success(now).max(SUCCESS_FLOOR),
         }
     }
@@ -86,8 +85,14 @@ impl<'a> Comparison<'a> {
         }
     }
 
-    pub(super) fn cost(&self, load: &Load, requests: f32) -> f32 {
-        let (mut queue, slowness) = self.standard.judge(load, requests, self.now);
+    /// Cost of a rival. Once that is known to reach `limit`, the rest is not computed.
+    #[inline]
+    pub(super) fn cost(&self, load: &Load, requests: f32, limit: f32) -> f32 {
+        let mut queue = self.standard.queue(load, requests, self.now);
+        if queue >= limit {
+            return queue;
+        }
+        let slowness = self.standard.slowness(load, self.now);
         if self.standard.may_be_placeholder(load, self.now) {
             queue = queue.max(self.queue);
         }
@@ -122,26 +127,33 @@ pub(super) struct Standard {
 }
 
 impl Standard {
-    /// The length of the queue that a request would make at an endpoint, and the endpoint's slowness.
-    fn judge(self, load: &Load, requests: f32, now: Moment) -> (f32, f32) {
-        let relative = |seconds: f32| (seconds + self.common) / (self.time + self.common);
-        let silence = load.silence(now);
-        let mut slowness = (relative(silence) / CLEARLY).max(1.0);
-        let quickest = load.quickest();
-        if relative(quickest) > CLEARLY {
-            let estimate = load.estimate(now, self.time / 2.0).unwrap_or(self.time);
-            let time = relative(estimate.min(quickest));
-            if time > CLEARLY {
-                slowness = slowness.max(time);
-            }
-        }
+    /// The length of the queue that a request would make at an endpoint.
+    #[inline]
+    fn queue(self, load: &Load, requests: f32, now: Moment) -> f32 {
         // Of equally busy endpoints, the one that has worked longest is free first, unless its request is already overdue.
         let tie = match requests {
             0.0 => 0.0,
-            _ if silence > self.time => 0.5,
+            _ if load.silence(now) > self.time => 0.5,
             _ => 0.25 * (1.0 - load.since_picked(now) / self.time).max(0.0),
         };
-        (requests + 1.0 + tie, slowness)
+        requests + 1.0 + tie
+    }
+
+    #[inline]
+    fn slowness(self, load: &Load, now: Moment) -> f32 {
+        let relative = |seconds: f32| (seconds + self.common) / (self.time + self.common);
+        let by_silence = (relative(load.silence(now)) / CLEARLY).max(1.0);
+        let quickest = load.quickest();
+        if relative(quickest) <= CLEARLY {
+            return by_silence;
+        }
+        let estimate = load.estimate(now, self.time / 2.0).unwrap_or(self.time);
+        let time = relative(estimate.min(quickest));
+        if time > CLEARLY {
+            by_silence.max(time)
+        } else {
+            by_silence
+        }
     }
 
     fn may_be_placeholder(self, load: &Load, now: Moment) -> bool {

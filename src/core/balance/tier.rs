@@ -158,9 +158,9 @@ impl Tier {
 
     /// The cheapest of the rivals, each given with its requests in flight, if it costs less than `limit`; otherwise `first`.
     ///
-    /// `cost` gets the requests for the rival's weight, and returns at least one more than that, so busy rivals need no closer look.
-    /// As a floor, the first one keeps a request that it needs as a sample ([`Load::needs_sample`]). Errors are quick, so a rival that
-    /// has more of them never wins.
+    /// `cost` gets the requests for the rival's weight and the cost to beat. It returns at least one more than those requests, so busy
+    /// rivals need no closer look. As a floor, the first one keeps a request that it needs as a sample ([`Load::needs_sample`]).
+    /// Errors are quick, so a rival that has more of them never wins.
     pub(super) fn challenge(
         &self,
         first: usize,
@@ -168,7 +168,7 @@ impl Tier {
         rivals: impl Iterator<Item = (usize, u32)>,
         members: &impl Members,
         now: Moment,
-        cost: impl Fn(&Load, f32) -> f32,
+        cost: impl Fn(&Load, f32, f32) -> f32,
     ) -> usize {
         let holder = self.load(first, members);
         let share = |slot| members.slow_start(self.member(slot), now);
@@ -179,7 +179,7 @@ impl Tier {
                 continue;
             }
             let load = self.load(slot, members);
-            let mut cost = cost(load, requests);
+            let mut cost = cost(load, requests, limit);
             if cost >= limit || load.has_more_errors_than(holder) || !self.is_eligible(slot, members) {
                 continue;
             }
