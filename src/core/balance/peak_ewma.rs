@@ -77,9 +77,11 @@ impl<'a> Comparison<'a> {
     /// The number of requests by which a rival that has `requests` of this proxy is judged.
     ///
     /// Least connections keeps real queues about equal, so a large difference is mostly made of long polls and streams. A new endpoint
-    /// has none of those, and would get every request until its queue was as long as their number. A real backlog shows as slowness.
+    /// has none of those, and would get every request until its queue was as long as their number. A real backlog, as at a server
+    /// with fewer workers, delays each of the last responses.
     pub(super) fn credible(&self, requests: f32) -> f32 {
-        match requests > FEW && self.requests - requests > FEW {
+        let is_far_apart = requests > FEW && self.requests - requests > FEW;
+        match is_far_apart && self.load.quickest() <= self.standard.time {
             true => self.queue - 1.0,
             false => requests,
         }

@@ -9,7 +9,6 @@ use bellwether_core::occupancy::{Occupancy, QUERIED, Recommendations};
 use bellwether_core::{AttemptOutcome, Moment, Origin, Prng};
 
 const SERVERS: usize = 8;
-const MEAN: f64 = 0.1;
 const REQUESTS: usize = 80_000;
 
 #[derive(Debug, Clone, Copy)]
@@ -17,6 +16,8 @@ struct Service {
     callers: usize,
     workers: usize,
     load: f64,
+    /// Mean service time in seconds.
+    mean: f64,
     /// Of the logarithm of the service time.
     sigma: f64,
     first_server: Behaviour,
@@ -28,6 +29,7 @@ enum Behaviour {
     FailsAtOnce,
     Placeholder,
     DoesNotReport,
+    HasTwoWorkers,
 }
 
 const fn service(callers: usize, workers: usize, load: f64) -> Service {
@@ -35,6 +37,7 @@ const fn service(callers: usize, workers: usize, load: f64) -> Service {
         callers,
         workers,
         load,
+        mean: 0.1,
         sigma: 1.0,
         first_server: Behaviour::Ordinary,
     }
@@ -59,6 +62,7 @@ impl Members for Caller {
 #[derive(Debug)]
 struct Outcome {
     p90: f64,
+    p99: f64,
     queries_per_request: f64,
     share_of_first: f64,
 }
@@ -80,6 +84,9 @@ fn run(service: Service, policy: Option<BalancePolicy>) -> Outcome {
     let callers: Vec<_> = (0..service.callers as u64).map(caller).collect();
     let mut servers: Vec<_> = (0..SERVERS).map(|_| Occupancy::default()).collect();
     let mut free_at = vec![vec![Moment::ZERO; service.workers]; SERVERS];
+    if service.first_server == Behaviour::HasTwoWorkers {
+        free_at[0].truncate(2);
+    }
     let mut last_used = vec![[0; SERVERS]; service.callers];
     let behaviour = |server| match server {
         0 => service.first_server,
@@ -89,7 +96,7 @@ fn run(service: Service, policy: Option<BalancePolicy>) -> Outcome {
     let (mut now, mut queries) = (Moment::ZERO, 0);
     let (mut sent, mut times) = (Vec::new(), Vec::new());
     let mut running = BinaryHeap::<Reverse<(Moment, usize)>>::new();
-    let rate = service.load * (SERVERS * service.workers) as f64 / MEAN;
+    let rate = service.load * (SERVERS * service.workers) as f64 / service.mean;
     for number in 0..REQUESTS {
         now = now.plus(Duration::from_secs_f64(-(1.0 - traffic.unit()).ln() / rate));
         while let Some(&Reverse((end, ended))) = running.peek().filter(|next| next.0.0 <= now) {
@@ -134,7 +141,7 @@ fn run(service: Service, policy: Option<BalancePolicy>) -> Outcome {
             (-2.0 * (1.0 - traffic.unit()).ln()).sqrt() * (std::f64::consts::TAU * traffic.unit()).cos();
         let work = match behaviour(server) {
             Behaviour::FailsAtOnce | Behaviour::Placeholder => 0.001,
-            _ => MEAN * (service.sigma * (normal - service.sigma / 2.0)).exp(),
+            _ => service.mean * (service.sigma * (normal - service.sigma / 2.0)).exp(),
         };
         let worker = free_at[server].iter_mut().min().unwrap();
         *worker = now.max(*worker).plus(Duration::from_secs_f64(work));
@@ -147,6 +154,7 @@ fn run(service: Service, policy: Option<BalancePolicy>) -> Outcome {
     times.sort_by(f64::total_cmp);
     Outcome {
         p90: times[REQUESTS * 9 / 10],
+        p99: times[REQUESTS * 99 / 100],
         queries_per_request: queries as f64 / REQUESTS as f64,
         share_of_first: sent.iter().filter(|request| request.1 == 0).count() as f64 / REQUESTS as f64,
     }
@@ -172,6 +180,21 @@ fn the_default_matches_least_connections() {
     }
     assert!(against_least_connections(service(1, 2, 0.9), BalancePolicy::LeastRequest) < 1.05);
     assert!(against_least_connections(service(1, 2, 0.9), BalancePolicy::RoundRobin) > 1.5);
+}
+
+#[test]
+fn no_long_queue_grows_at_a_server_with_fewer_workers() {
+    for (mean, sigma) in [(0.1, 1.0), (1.0, 1.0), (1.0, 0.25)] {
+        let service = Service {
+            mean,
+            sigma,
+            first_server: Behaviour::HasTwoWorkers,
+            ..service(1, 6, 0.75)
+        };
+        let (ours, peer) = (run(service, Some(BalancePolicy::PeakEwma)), run(service, None));
+        println!("{service:?}: {ours:?} against {peer:?}");
+        assert!(ours.p90 < 1.1 * peer.p90 && ours.p99 < 1.15 * peer.p99);
+    }
 }
 
 #[test]
