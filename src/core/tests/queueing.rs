@@ -168,14 +168,13 @@ fn against_least_connections(service: Service, policy: BalancePolicy) -> f64 {
 
 #[test]
 fn the_default_matches_least_connections() {
-    // With very uneven requests, real queues can differ by so much that the default takes the difference for long polls.
-    for (sigma, most) in [(0.1, 1.05), (0.5, 1.05), (1.0, 1.05), (1.4, 1.15)] {
+    for sigma in [0.1, 0.5, 1.0, 1.4] {
         for (workers, load) in [(1, 0.7), (2, 0.8), (2, 0.9), (4, 0.9)] {
             let service = Service {
                 sigma,
                 ..service(1, workers, load)
             };
-            assert!(against_least_connections(service, BalancePolicy::PeakEwma) < most);
+            assert!(against_least_connections(service, BalancePolicy::PeakEwma) < 1.05);
         }
     }
     assert!(against_least_connections(service(1, 2, 0.9), BalancePolicy::LeastRequest) < 1.05);

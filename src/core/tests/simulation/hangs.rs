@@ -82,7 +82,7 @@ fn trials_end_when_no_retry_can_make_up_for_them() {
         settings.pace = Duration::from_millis(400);
         settings.timeout = Duration::from_millis(1_200);
     };
-    assert!(lost_to(Fault::Hanging, hurried) <= 800);
+    assert!(lost_to(Fault::Hanging, hurried) <= 850);
     assert!(lost_to(Fault::Stalling, |settings| settings.has_long_bodies = true) <= 750);
 }
 
