@@ -56,12 +56,12 @@ fn reporting(name: &'static str, report: &'static str, answer: Option<&'static s
             match (&*request.method, answer) {
                 ("OPTIONS", Some(answer)) => {
                     peer.answer(&request, 204, &format!("{LOAD}: {answer}\r\n"), b"")
-                        .await?
+                        .await?;
                 }
                 ("OPTIONS", None) => {}
                 _ => {
                     peer.answer(&request, 200, &format!("{LOAD}: {report}\r\n"), name.as_bytes())
-                        .await?
+                        .await?;
                 }
             }
         }

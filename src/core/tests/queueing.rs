@@ -1,5 +1,7 @@
 //! Response times in front of servers with few workers, beside least connections, in virtual time.
 
+#![expect(clippy::unwrap_used, clippy::print_stdout, reason = "tests")]
+
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::time::Duration;
