@@ -1,6 +1,7 @@
 //! Whether the service behind TCP connections responds to its clients, or only listens, as a log collector does.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -57,10 +58,11 @@ impl Dialogue {
         }
     }
 
-    /// True if a message waits that is older than a connection which was `opened` then.
-    pub fn has_older_message(&self, opened: Moment) -> bool {
+    /// True if a message is on its way whose connection was opened during this time.
+    pub fn has_message_from(&self, time: Range<Moment>) -> bool {
         self.messages.load(Ordering::Relaxed) > 0
-            && (self.waiting.lock().first()).is_some_and(|(oldest, _)| *oldest < opened)
+            && (self.waiting.lock().range((time.start, 0)..).next())
+                .is_some_and(|(opened, _)| *opened < time.end)
     }
 
     /// Records a connection that has ended in good order, on which only the client has sent bytes.

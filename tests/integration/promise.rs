@@ -122,6 +122,13 @@ async fn stopped() -> Upstream {
     upstream
 }
 
+/// The proxy is stopped meanwhile, so that a busy machine cannot put a pause between the message and the end of its connection.
+async fn send_and_close(proxy: &Proxy, message: &str) {
+    proxy.signal(rustix::process::Signal::STOP);
+    Client::connect(proxy.web()).await.send(message).await;
+    proxy.signal(rustix::process::Signal::CONT);
+}
+
 async fn has_been_refused(proxy: &Proxy) {
     eventually_async("a refused connection", || async {
         let metrics = proxy.metrics().await;
@@ -593,14 +600,9 @@ async fn the_message_of_a_client_that_has_closed_arrives_after_the_restart() {
             away.address()
         );
         let proxy = proxy(&config).await;
-        let mut client = Client::connect(proxy.web()).await;
         let body = "x".repeat(size);
-        client
-            .send(format!(
-                "PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {size}\r\n\r\n{body}"
-            ))
-            .await;
-        drop(client);
+        let request = format!("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: {size}\r\n\r\n{body}");
+        send_and_close(&proxy, &request).await;
         has_been_refused(&proxy).await;
         let back = start_at(away.address());
         eventually("the message", || back.requests() == 1).await;
@@ -631,25 +633,41 @@ async fn the_request_of_a_client_that_has_given_up_does_not_arrive_after_its_ret
 }
 
 #[tokio::test]
-async fn the_message_of_a_client_that_has_closed_arrives_before_a_newer_request() {
-    for _ in 0..5 {
-        let away = stopped().await;
-        let config = format!(
-            "listeners:\n  web: {{ address: 127.0.0.1:0, tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [\"{}\"] }}\n",
-            away.address()
-        );
-        let proxy = proxy(&config).await;
-        let mut client = Client::connect(proxy.web()).await;
-        client
-            .send("PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nold")
-            .await;
-        drop(client);
-        has_been_refused(&proxy).await;
-        let back = start_at(away.address());
-        assert_eq!(ask(proxy.web(), "PUT", "/", "", b"new").await.status, 200);
-        eventually("both requests arrive", || back.requests() == 2).await;
-        assert_eq!(back.last().body, b"new");
-    }
+async fn the_message_of_a_client_that_has_closed_is_processed_before_a_newer_request() {
+    let away = stopped().await;
+    let config = format!(
+        "listeners:\n  web: {{ address: 127.0.0.1:0, tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [\"{}\"] }}\n",
+        away.address()
+    );
+    let proxy = proxy(&config).await;
+    send_and_close(
+        &proxy,
+        "PUT / HTTP/1.1\r\nhost: a\r\ncontent-length: 3\r\n\r\nold",
+    )
+    .await;
+    // By its second attempt, the proxy has seen the client close.
+    eventually_async("a second refused connection", || async {
+        (proxy.metrics().await).sum("bellwether_upstream_failures_total", &[]) > 1.0
+    })
+    .await;
+    let stored = Arc::new(parking_lot::Mutex::new(Vec::new()));
+    let store = Arc::clone(&stored);
+    let socket = TcpListener::bind(away.address()).expect("the reserved port");
+    let _back = Upstream::on(socket, move |mut peer| {
+        let store = Arc::clone(&store);
+        async move {
+            while let Some(request) = peer.request().await? {
+                if request.body == b"old" {
+                    tokio::time::sleep(Duration::from_millis(200)).await;
+                }
+                store.lock().push(request.body.clone());
+                peer.answer(&request, 200, "", b"").await?;
+            }
+            Ok(())
+        }
+    });
+    assert_eq!(ask(proxy.web(), "PUT", "/", "", b"new").await.status, 200);
+    assert_eq!(*stored.lock(), [b"old", b"new"]);
 }
 
 #[tokio::test]
@@ -662,10 +680,13 @@ async fn a_service_that_never_responds_gets_the_message_of_a_client_that_lingers
     );
     let proxy = proxy(&config).await;
     for (message, pause) in [("first", 0), ("second", 200)] {
-        let mut client = Client::connect(proxy.web()).await;
-        client.send(message).await;
-        tokio::time::sleep(Duration::from_millis(pause)).await;
-        drop(client);
+        if pause == 0 {
+            send_and_close(&proxy, message).await;
+        } else {
+            let mut client = Client::connect(proxy.web()).await;
+            client.send(message).await;
+            tokio::time::sleep(Duration::from_millis(pause)).await;
+        }
         let collector = tokio::net::TcpListener::bind(away.address())
             .await
             .expect("it is free");

@@ -27,8 +27,8 @@ const LITTLE: u64 = 16 << 10;
 const CATCH_UP: Duration = Duration::from_millis(250);
 /// Shorter than the usual timeouts of clients, so one that closes so soon after its last byte has hardly waited for a response.
 const AT_ONCE: Duration = Duration::from_millis(25);
-/// Longest time for which a connection lets older messages go first, which is as long as those wait for a restart.
-const GIVING_WAY: Duration = Duration::from_secs(2);
+/// Age up to which a message goes before newer connections: the two seconds for which it awaits a restart, and one to be processed.
+const GIVING_WAY: Duration = Duration::from_secs(3);
 /// Interval at which it looks whether they have gone.
 const GLANCE: Duration = Duration::from_millis(10);
 /// Most bytes that are kept in order to see how a client ends.
@@ -98,8 +98,13 @@ impl<'a> Client<'a> {
     }
 
     /// The time at which the connection was opened, unless its client has been seen to close it, and so awaits no response.
-    pub(super) fn into_awaiting_since(self) -> Option<Moment> {
+    pub(super) fn awaiting_since(&self) -> Option<Moment> {
         matches!(self.sending, Sending::Unobserved | Sending::SilentSince(_)).then_some(self.opened)
+    }
+
+    /// The place of its message before newer connections. Only the end of its connection shows that the service has processed it.
+    pub(super) fn into_message(self) -> Option<WaitingMessage> {
+        self.message
     }
 }
 
@@ -117,8 +122,7 @@ impl Caller for Client<'_> {
     async fn give_way(&mut self, cluster: &Cluster, wheel: &Wheel) {
         // Messages do not wait for one another, because a backlog of them might never be cleared one by one.
         while self.message.is_none()
-            && cluster.state.dialogue.has_older_message(self.opened)
-            && wheel.now().since(self.opened) < GIVING_WAY
+            && (cluster.state.dialogue).has_message_from(wheel.recent().minus(GIVING_WAY)..self.opened)
         {
             self.awaits_return(cluster);
             Box::pin(watching(self, wheel, wheel.sleep_until(wheel.now().plus(GLANCE)))).await;

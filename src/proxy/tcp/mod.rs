@@ -289,7 +289,8 @@ impl ConnectionCx {
         };
         // The snapshot may change many times while a connection lasts.
         drop(world);
-        let awaiting_since = caller.into_awaiting_since();
+        let awaiting_since = caller.awaiting_since();
+        let _message = caller.into_message();
         self.carry(client, Leg::new(io, first), connected, awaiting_since)
             .await
     }
