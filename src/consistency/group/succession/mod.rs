@@ -170,7 +170,7 @@ impl Succession {
         is_managed: bool,
     ) -> bool {
         let member = said.member;
-        let Some(report) = Report::new(said, facts, is_managed) else {
+        let Some(mut report) = Report::new(said, facts, is_managed) else {
             return false;
         };
         if report.asked_at < self.servers[member.index()].report.asked_at {
@@ -185,6 +185,9 @@ impl Succession {
         }
         self.recognize(member, &report);
         let before = self.report(member);
+        if self.standing(member).is_promoted() {
+            report.keep_origin_of(before);
+        }
         let is_first = !before.is_heard() && before.facts.mode == Mode::Silent;
         if is_first
             && report.is_primary()

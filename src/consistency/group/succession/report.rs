@@ -146,6 +146,14 @@ impl Report {
             && self.facts.replicated == before.facts.replicated
     }
 
+    /// Redis names only the last history before its own. After a second promotion, that is no longer the one that it has replicated.
+    pub(super) fn keep_origin_of(&mut self, before: &Self) {
+        let is_named = (before.facts.origin.as_ref()).is_some_and(|origin| origin.history.is_some());
+        if is_named && self.continues(before) && !matches!(self.facts.mode, Mode::Replica(_)) {
+            self.facts.origin.clone_from(&before.facts.origin);
+        }
+    }
+
     pub(super) fn is_primary(&self) -> bool {
         self.facts.mode == Mode::Primary
     }

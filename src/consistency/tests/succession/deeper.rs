@@ -15,7 +15,9 @@ use crate::{Cluster, twins};
 type Case = (System, [Action; 4]);
 
 #[rustfmt::skip]
-const HANDLED: [(&str, Case); 11] = [
+const HANDLED: [(&str, Case); 12] = [
+    ("a server is promoted twice, and no longer names the leader's history",
+        (Redis, [Probed(Promote(1)), Probed(Demote(1)), Probed(Promote(1)), Probed(Crash(0))])),
     ("a promoted server is read-only for a while",
         (MariaDb, [Probed(Promote(1)), Probed(Demote(1)), Probed(Promote(1)), Probed(Crash(0))])),
     ("a promoted server falls behind while it is read-only",
@@ -58,21 +60,22 @@ const UNAVOIDABLE: [(&str, Case); 7] = [
         (Postgres, [Probed(RestartWritable(1)), Probed(Restart(0)), Probed(StartProxy), Probed(Follow(2, 1))])),
 ];
 
-/// The violations for which no twin is known, with the replicas `a` and `b`. In each of them, writes fail to move to `a`.
+/// A clone of a drill's copy `a` that starts writable, and the promotion of a second replica that looks just the same. After two
+/// promotions the judge accepts any choice, so the search takes neither for a twin, but only the operator knows which was meant.
+#[rustfmt::skip]
+fn clone_and_second_promotion(a: usize, b: usize) -> [[Case; 2]; 2] {
+    [Crash(0), Stall(0)].map(|loss| [
+        (Postgres, [Probed(Promote(a)), Unseen(Follow(b, a)), Probed(RestartWritable(b)), Probed(loss)]),
+        (Postgres, [Probed(Promote(a)), Unseen(Promote(b)), Probed(Restart(b)), Probed(loss)]),
+    ])
+}
+
+/// The violations for which the search finds no twin, with the replicas `a` and `b`. In each of them, writes fail to move to `a`.
 #[rustfmt::skip]
 fn unproved(a: usize, b: usize) -> Vec<Case> {
     // The leader is rebuilt from a drill's copy and promoted between two probes. It keeps the writes with its later timeline.
     let mut cases = vec![(Postgres, [Probed(Promote(a)), Unseen(Follow(0, a)), Probed(Promote(0)), Probed(Follow(b, a))])];
-    // A clone of a drill's copy looks like a second promoted replica, and the choice is left to the operator.
-    cases.extend([Crash(0), Stall(0)].map(|loss| {
-        (Postgres, [Probed(Promote(a)), Unseen(Follow(b, a)), Probed(RestartWritable(b)), Probed(loss)])
-    }));
-    // After a second promotion, Redis no longer names the leader's history, so it seems to lack the leader's writes.
-    for promotion in [Probed(Promote(a)), Unseen(Promote(a))] {
-        cases.extend([Crash(0), Stall(0), Demote(0)].map(|loss| {
-            (Redis, [promotion, Probed(Demote(a)), Probed(Promote(a)), Probed(loss)])
-        }));
-    }
+    cases.extend(clone_and_second_promotion(a, b).map(|[clone, _]| clone));
     cases
 }
 
@@ -99,8 +102,15 @@ fn no_proxy_could_keep_the_properties_in_these_sequences() {
 }
 
 #[test]
+fn no_proxy_can_tell_a_clone_of_a_drills_copy_from_a_second_promoted_replica() {
+    for [(system, clone), (_, promotion)] in clone_and_second_promotion(1, 2) {
+        assert!(twins::look_the_same(system, &clone, &promotion));
+    }
+}
+
+#[test]
 fn the_search_finds_no_twin_for_a_violation_that_could_be_avoided() {
-    let case = (Redis, [Promote(1), Demote(1), Promote(1), Demote(0)].map(Probed));
+    let case = unproved(1, 2)[0];
     assert!(broken_by(case).is_some());
     assert_eq!(twins::find(case.0, &case.1), None);
 }

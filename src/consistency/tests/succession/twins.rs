@@ -54,6 +54,17 @@ pub(crate) fn find(system: System, history: &[Action]) -> Option<Vec<Action>> {
     )
 }
 
+/// True if every probe shows the same in both histories, which must have their unseen events in the same places.
+pub(crate) fn look_the_same(system: System, one: &[Action], other: &[Action]) -> bool {
+    let [one, other] = [one, other].map(|history| replay(&Cluster::new(system, history.len()), history));
+    let mut probed = (one.iter().zip(&other))
+        .filter(|(state, _)| !matches!(state.history.last(), Some(Action::Unseen(_))));
+    one.len() == other.len()
+        && probed.all(|(one, other)| {
+            one.watching.knows_the_same_as(&other.watching) && sight(None, one) == sight(None, other)
+        })
+}
+
 /// The second proxy has started late, so anything may have happened before. In the twin, the first proxy has another leader.
 fn find_for_new_proxy(model: &Cluster, history: &[Action]) -> Option<Vec<Action>> {
     let start = (history.iter()).rposition(|action| *action == Action::Probed(Event::StartProxy))?;
