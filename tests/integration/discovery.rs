@@ -616,7 +616,8 @@ async fn services_bring_their_own_ports_and_weights() {
         ),
     );
     let discovery = "      dns: { name: _http._tcp.app.test, record: srv }\n";
-    let config = config(discovery) + "runtime: { worker_threads: 1, drain: { min: 1ms, max: 1s } }\n";
+    let config =
+        config(discovery) + "runtime: { overload: off, worker_threads: 1, drain: { min: 1ms, max: 1s } }\n";
     let proxy = Start::new(&config)
         .file("hosts", "127.0.0.1 localhost\n")
         .file("resolv.conf", &server.resolv_conf())

@@ -221,7 +221,10 @@ async fn a_loopback_endpoint_of_another_machine_is_not_taken_for_ours() {
 async fn a_start_with_another_registry_is_refused_until_a_reload_has_moved_the_election() {
     let (redis, services) = (Redis::start().await, services());
     let folder = tempfile::tempdir().unwrap();
-    let state = format!("runtime: {{ state_file: {}/state }}\n", folder.path().display());
+    let state = format!(
+        "runtime: {{ overload: off, state_file: {}/state }}\n",
+        folder.path().display()
+    );
     let config = |key| electing(&services, &in_redis(&redis, key)) + &state;
     let epoch = told(&Start::new(&config("old")).start().await, &services, 1, 1).await;
     let renamed = config("new").replace(" app", " renamed");
@@ -240,7 +243,8 @@ async fn a_start_with_another_registry_is_refused_until_a_reload_has_moved_the_e
 #[tokio::test]
 async fn stored_origins_of_every_version_are_read() {
     let redis = Redis::start().await;
-    let config = electing(&services(), &in_redis(&redis, "jobs")) + "runtime: { state_file: state }\n";
+    let config =
+        electing(&services(), &in_redis(&redis, "jobs")) + "runtime: { overload: off, state_file: state }\n";
     let start = Start::new(&config).file("state.origins", include_str!("../stored/state-2.json.origins"));
     let said = start.fail().await.stderr;
     assert!(said.contains("redis_lease `jobs` at 127.0.0.1:6379"), "{said}");

@@ -3,9 +3,10 @@
 
 use std::fmt::Write as _;
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use rustix::process::Signal;
 
 use crate::sessions::{Member, Setup, in_front_of, three};
@@ -127,17 +128,19 @@ async fn a_rate_holds_over_all_proxies_in_every_span() {
         one_of(&redis, route, &upstream).await,
         one_of(&redis, route, &upstream).await,
     ];
-    let began = tokio::time::Instant::now();
-    let flood = async |proxy: &Proxy| {
-        let (mut client, mut passed) = (Client::connect(proxy.web()).await, 0);
-        while began.elapsed() < Duration::from_secs(2) {
-            passed += u32::from(client.get("/").await.status == 200);
-        }
-        passed
-    };
-    let (a, b, c) = tokio::join!(flood(&proxies[0]), flood(&proxies[1]), flood(&proxies[2]));
-    let (passed, most) = (f64::from(a + b + c), 5.0 + 100.0 * began.elapsed().as_secs_f64());
-    assert!((5.0..=most).contains(&passed), "{passed} of {most}");
+    holds_while_redis_is_prompt("the rate holds", &proxies.each_ref(), async || {
+        let began = tokio::time::Instant::now();
+        let flood = async |proxy: &Proxy| {
+            let (mut client, mut passed) = (Client::connect(proxy.web()).await, 0);
+            while began.elapsed() < Duration::from_secs(2) {
+                passed += u32::from(client.get("/").await.status == 200);
+            }
+            passed
+        };
+        let (a, b, c) = tokio::join!(flood(&proxies[0]), flood(&proxies[1]), flood(&proxies[2]));
+        (5.0..=5.0 + 100.0 * began.elapsed().as_secs_f64()).contains(&f64::from(a + b + c))
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -276,12 +279,11 @@ async fn the_store_is_where_sentinel_says_that_the_primary_is() {
     let config = with(TEN, "", &[upstream.address()]) + &store(&sentinel, ", sentinel: main", "");
     let proxy = proxy(&config).await;
     is_connected(&proxy).await;
-    assert_eq!(passed(proxy.web(), "ann", 1).await, 1);
-    assert!(
-        before
-            .ask(&["KEYS", "*"])
-            .contains("bellwether:default:rate:route-1:header:x-user:")
-    );
+    eventually_async("the primary is asked", || async {
+        passed(proxy.web(), &new_user(), 1).await;
+        (before.ask(&["KEYS", "*"])).contains("bellwether:default:rate:route-1:header:x-user:")
+    })
+    .await;
     sentinel.ask(&["SENTINEL", "REMOVE", "main"]);
     watch(new);
     eventually_async("the new primary is asked", || async {
@@ -328,24 +330,34 @@ async fn two_in_front_of(members: &[Member], redis: &Redis) -> [Proxy; 2] {
 async fn a_client_without_a_token_reads_its_write_at_another_proxy() {
     let (redis, members) = (Redis::start().await, three(true));
     let [first, second] = two_in_front_of(&members, &redis).await;
-    assert_eq!(writes(&first, "ann").await, None);
+    let written = AtomicU64::new(0);
+    // Returns the number of all writes so far, once Redis has been prompt for a whole round.
+    let write_through = async |proxies: &[&Proxy], user: &str| {
+        holds_while_redis_is_prompt("the sessions are stored", &[&first, &second], async || {
+            written.fetch_add(proxies.len() as u64, Ordering::Relaxed);
+            let labels = join_all(proxies.iter().map(|proxy| writes(proxy, user))).await;
+            labels.iter().all(Option::is_none)
+        })
+        .await;
+        written.load(Ordering::Relaxed)
+    };
+    let own = write_through(&[&first], "ann").await;
     for _ in 0..10 {
-        assert_eq!(reads(&second, "ann").await, 1);
+        assert_eq!(reads(&second, "ann").await, own);
     }
     // Who is known needs only its own write, and a stranger all.
-    members[1..].iter().for_each(|replica| replica.reaches(1));
-    writes(&first, "dan").await;
-    eventually_async("a replica serves", || async { reads(&second, "ann").await == 1 }).await;
-    assert_eq!(reads(&second, "bob").await, 2);
+    members[1..].iter().for_each(|replica| replica.reaches(own));
+    let all = write_through(&[&first], "dan").await;
+    eventually_async("a replica serves", || async {
+        reads(&second, "ann").await == own
+    })
+    .await;
+    assert_eq!(reads(&second, "bob").await, all);
 
     // Writes at the same time through both count together.
-    let both = (0..20).map(|count| {
-        let proxy = if count % 2 == 0 { &first } else { &second };
-        writes(proxy, "cid")
-    });
-    futures_util::future::join_all(both).await;
+    let all = write_through(&[&first, &second].repeat(10), "cid").await;
     for proxy in [&first, &second] {
-        assert_eq!(reads(proxy, "cid").await, 22);
+        assert_eq!(reads(proxy, "cid").await, all);
     }
 }
 

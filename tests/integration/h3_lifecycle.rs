@@ -489,7 +489,7 @@ async fn a_reload_that_adds_http3_is_applied_when_the_replacement_has_failed() {
 async fn add_http3_during_a_replacement(succeeds: bool) {
     let (upstream, site) = (Upstream::echo(), Site::new());
     let on = site.config(["", "    name: shop\n", ""], upstream.address())
-        + "runtime: { reload: { watch: false } }\n";
+        + "runtime: { overload: off, reload: { watch: false } }\n";
     let off = on.replace(", http3", "");
     // Started with the key, so that the port is free for UDP too.
     let proxy = proxy(&on).await;

@@ -27,7 +27,10 @@ async fn problems(proxy: &Proxy) -> String {
 #[tokio::test]
 async fn writes_follow_a_reload_or_restart_that_replaces_all_members() {
     let folder = tempfile::tempdir().unwrap();
-    let state = format!("runtime: {{ state_file: {}/state }}\n", folder.path().display());
+    let state = format!(
+        "runtime: {{ overload: off, state_file: {}/state }}\n",
+        folder.path().display()
+    );
     let is_stored = |member: &Member| {
         let text = std::fs::read(folder.path().join("state.origins")).unwrap_or_default();
         let stored: serde_json::Value = serde_json::from_slice(&text).unwrap_or_default();

@@ -487,7 +487,8 @@ async fn leadership_07_a_restarted_proxy_that_sees_only_the_old_leader_refuses_i
     let members = three();
     let [a, b, _] = &members;
     a.leads(1);
-    let text = config(&members, "", "      hold: 300ms\n") + "runtime: { state_file: state.json }\n";
+    let text =
+        config(&members, "", "      hold: 300ms\n") + "runtime: { overload: off, state_file: state.json }\n";
     let start = Start::new(&text);
     let folder = start.folder().to_owned();
     let first = start.start().await;
@@ -845,7 +846,7 @@ async fn a_stalled_disk_does_not_keep_the_writes_from_a_new_leader() {
     let members = three();
     let [a, b, _] = &members;
     a.leads(1);
-    let proxy = proxy(&(config(&members, "", "") + "runtime: { state_file: state }\n")).await;
+    let proxy = proxy(&(config(&members, "", "") + "runtime: { overload: off, state_file: state }\n")).await;
     assert_eq!(write(&proxy, "1").await.text(), "a");
     // Opening a pipe that nobody reads blocks, as a frozen file system does.
     let mut stall = std::process::Command::new("mkfifo");

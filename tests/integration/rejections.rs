@@ -92,14 +92,18 @@ async fn an_endpoint_that_serves_nothing_is_ejected_until_it_serves_anything() {
 async fn an_endpoint_that_lacks_one_operation_keeps_its_share_and_is_reported() {
     let old = responding(|target, _| if target.starts_with("/v2") { 404 } else { 200 });
     let (proxy, _new) = beside_two_good_ones("", &old).await;
-    // Four rounds last longer than an endpoint that serves nothing would stay.
-    for _ in 0..4 {
-        let lost = lost(&proxy, "v2").await;
-        assert!((35..=45).contains(&lost), "{lost} of 120 are not its third");
-        for _ in 0..3 {
+    // This lasts longer than an endpoint that serves nothing would stay.
+    let mut lost = 0;
+    for number in 0..480 {
+        lost += usize::from(get(proxy.web(), &format!("/v2/{number}")).await.status != 200);
+        // These go round all three endpoints, and are frequent enough to be sampled on a busy machine too.
+        for _ in 0..if number % 10 == 9 { 3 } else { 0 } {
+            sleep(PACE).await;
             assert_eq!(get(proxy.web(), "/v1").await.status, 200);
         }
+        sleep(PACE).await;
     }
+    assert!((140..=180).contains(&lost), "{lost} of 480 are not its third");
     let sides = format!("{} responded with 404 to", old.address());
     for words in [
         "the endpoints disagree about GET /v2/{id}",

@@ -266,7 +266,7 @@ async fn what_only_the_old_process_hears_from_the_agent_holds_in_the_new_one() {
     let own = client(authority.ca(), Some(&own), &[]);
     let config = with("    name: shop\n", "", &[app.address()])
         .replace("127.0.0.1:0", &format!("{{ address: 127.0.0.1:0, {TLS} }}"))
-        + "runtime: { drain: { min: 0s }, reload: { watch: false } }\n";
+        + "runtime: { overload: off, drain: { min: 0s }, reload: { watch: false } }\n";
     let server = Workload::start(&config, Ok(issue.clone())).await;
     let (proxy, issues) = (server.proxy, server.issues);
     let (web, admin) = (proxy.web(), proxy.admin());

@@ -71,6 +71,8 @@ async fn bytes_that_have_waited_never_reach_a_former_primary() {
     connection.write_all(b"INCR n\r\n").await.unwrap();
     new.ask(&["replicaof", "no", "one"]);
     assert_eq!(increment(&mut connection).await, None);
+    // A leader that wakes up before its successor has been chosen keeps the writes.
+    phase_is(&proxy, "steady").await;
     old.signal(Signal::CONT);
     assert_eq!(old.ask(&["get", "n"]), "1");
     explains(&proxy, "former primary").await;

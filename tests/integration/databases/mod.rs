@@ -13,6 +13,9 @@ mod redis;
 mod writing_reads;
 
 use std::net::SocketAddr;
+use std::time::Instant;
+
+use serde_json::Value;
 
 use crate::support::client::get;
 use crate::support::eventually_async;
@@ -54,11 +57,23 @@ async fn reads_go_to(proxy: &Proxy, path: &str, name: &str) {
     .await;
 }
 
-/// Waits for several further questions.
+/// Waits for several further probes. On a busy machine, those of one server can fall behind, so beside a working leader each
+/// member also gets some seconds to respond to a new one.
 async fn asked_again(proxy: &Proxy) {
+    let start = Instant::now();
     let questions = || async { proxy.metrics().await.sum("bellwether_leader_probe_total", &[]) };
     let before = questions().await;
     eventually_async("further questions", || async { questions().await > before + 6.0 }).await;
+    eventually_async("a new report of each member", || async {
+        let waited = start.elapsed().as_secs_f64();
+        let group = group(proxy).await;
+        let is_new = |said: &Value| said["age_seconds"].as_f64() < Some(waited);
+        let has_responded = |member: &Value| member["said"].as_array().unwrap().iter().any(is_new);
+        group["phase"] != "steady"
+            || waited > 5.0
+            || group["endpoints"].as_array().unwrap().iter().all(has_responded)
+    })
+    .await;
 }
 
 /// Waits until `bellwether leader` would print these words.

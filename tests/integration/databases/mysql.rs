@@ -288,7 +288,7 @@ async fn a_remembered_leader_with_a_source_keeps_the_writes_through_restarts_of_
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("state");
     let config = site.config(EVENTUAL, "preset: mysql, user: root")
-        + &format!("runtime: {{ state_file: {} }}\n", file.display());
+        + &format!("runtime: {{ overload: off, state_file: {} }}\n", file.display());
     let mut running = proxy(&config).await;
     super::conflicts::writes_go_to(&running, "a").await;
     // While the two are a pair, the order of the first responses matters. Afterwards, only the memory does.

@@ -313,8 +313,8 @@ async fn a_second_cluster_that_was_promoted_while_the_proxy_was_stopped_gets_no_
     leader.lock()["renews"] = true.into();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("state");
-    let config =
-        site.config(EVENTUAL, &settings) + &format!("runtime: {{ state_file: {} }}\n", file.display());
+    let config = site.config(EVENTUAL, &settings)
+        + &format!("runtime: {{ overload: off, state_file: {} }}\n", file.display());
     let first = proxy(&config).await;
     crate::support::eventually("the leader is saved", || {
         std::fs::read_to_string(&file).is_ok_and(|text| text.contains("\"leader\""))

@@ -54,9 +54,17 @@ async fn postgresql_keeps_the_writes_beside_a_promoted_replica_unless_the_whole_
     }
 
     primary.sql("create table t (n int)");
+    eventually("the successor has the table", || {
+        successor.sql("select to_regclass('t')") == "t"
+    })
+    .await;
     asked_again(&watching).await;
     primary.sql("alter system set default_transaction_read_only = on");
     primary.sql("select pg_reload_conf()");
+    eventually("the fence is up", || {
+        primary.sql("show default_transaction_read_only") == "on"
+    })
+    .await;
     asked_again(&watching).await;
     writes_go_to(&watching, "a").await;
     successor.promote();
@@ -184,7 +192,7 @@ async fn a_former_redis_primary_stays_excluded_after_a_handover_and_after_a_cras
     let file = folder.path().join("state");
     let forgetful = site.config(EVENTUAL, REDIS);
     let durable = format!(
-        "{forgetful}runtime: {{ state_file: {} }}
+        "{forgetful}runtime: {{ overload: off, state_file: {} }}
 ",
         file.display()
     );
@@ -219,8 +227,8 @@ async fn a_redis_promotion_while_the_proxy_was_stopped_casts_doubt_only_on_a_lea
         let site = Site::new(&[("a", a), ("b", b)]);
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("state");
-        let config =
-            site.config(EVENTUAL, REDIS) + &format!("runtime: {{ state_file: {} }}\n", file.display());
+        let config = site.config(EVENTUAL, REDIS)
+            + &format!("runtime: {{ overload: off, state_file: {} }}\n", file.display());
         let first = proxy(&config).await;
         eventually("the leader is saved", || {
             std::fs::read_to_string(&file)

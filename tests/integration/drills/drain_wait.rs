@@ -123,7 +123,7 @@ async fn the_wait_includes_a_transaction_on_a_pooled_connection() {
 #[tokio::test]
 async fn the_wait_includes_the_process_before_an_upgrade() {
     let (upstream, release) = streaming();
-    let runtime = "runtime: { drain: { min: 0s, max: 2m } }\n";
+    let runtime = "runtime: { overload: off, drain: { min: 0s, max: 2m } }\n";
     let mut proxy = proxy(&(to(&[upstream.address()]) + runtime)).await;
     let running = write_later(&proxy, "x");
     eventually("the request arrives", || upstream.requests() == 1).await;

@@ -156,7 +156,7 @@ async fn a_new_executable_takes_over_the_last_svid_only_for_the_same_files() {
     for (ca, is_taken_over) in [("ca.crt", true), ("other.crt", false)] {
         let mut volume = Volume::new();
         volume.issue(&own, &authority);
-        let config = volume.config(&app) + "runtime: { reload: { watch: false } }\n";
+        let config = volume.config(&app) + "runtime: { overload: off, reload: { watch: false } }\n";
         let proxy = proxy(&config).await;
         probe_becomes(&proxy, "/readyz", 200).await;
         volume.swap(["half", "written", "files"].map(str::to_owned));
