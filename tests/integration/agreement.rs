@@ -19,13 +19,13 @@ const SENSITIVE: &str = "    circuit_breaker: { consecutive_failures: 2, open_du
 const FALLBACK: &str =
     "    fallback: { when: breaker_open, direct_response: { status: 200, body: sorry } }\n";
 
-/// Never answers `/hang`, answers `/slow` after two seconds, and everything else at once.
+/// Never answers `/hang`, answers `/slow` after four seconds, and everything else at once.
 fn service() -> Upstream {
     Upstream::each(|mut peer| async move {
         while let Some(request) = peer.request().await? {
             match &*request.target {
                 "/hang" => std::future::pending().await,
-                "/slow" => sleep(2 * PATIENCE).await,
+                "/slow" => sleep(4 * PATIENCE).await,
                 _ => {}
             }
             peer.answer(&request, 200, "", b"page").await?;

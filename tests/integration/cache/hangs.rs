@@ -105,7 +105,8 @@ async fn by_default_a_hang_is_replaced_once_every_health_check_fails() {
 
 #[tokio::test]
 async fn requests_that_wait_for_a_hung_fetch_count_as_hanging() {
-    let (app, is_frozen) = freezable("cache-control: max-age=3600\r\n");
+    // A stale response would end their wait before `status` has had much time to look.
+    let (app, is_frozen) = freezable("cache-control: max-age=3600, must-revalidate\r\n");
     let proxy = proxy(&with("    cache: true\n    timeout: off\n", "", &[app.address()])).await;
     get(&proxy, "/", "").await;
     is_frozen.store(true, Ordering::SeqCst);

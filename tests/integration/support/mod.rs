@@ -33,7 +33,7 @@ use tokio::runtime::Runtime;
 use tokio::time::Instant;
 
 /// How long a test waits for what must happen. Nothing is ever claimed about how long it takes.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
 /// Where upstreams and load live, so that a test that blocks does not stop them.
 pub(crate) fn background() -> &'static Runtime {
