@@ -23,6 +23,7 @@ mod drills;
 mod events;
 mod explain;
 mod explain_edge;
+mod explain_fallback;
 mod explain_spelling;
 pub mod findings;
 mod fleet;

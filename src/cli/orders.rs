@@ -37,7 +37,7 @@ pub(crate) struct BreakerArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum BreakerVerb {
-    /// Refuse all requests, or serve the route's fallback
+    /// Refuse all requests, or serve the route's fallback page; a fallback cluster gets nothing
     Open,
     /// Let requests pass again; with --for, keep the breaker closed even if they fail
     Close,

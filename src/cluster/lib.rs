@@ -10,6 +10,7 @@ mod backups;
 mod bulkhead;
 pub mod connect;
 mod dialogue;
+mod diversion;
 pub mod drill;
 pub mod endpoint;
 mod endpoint_breakers;

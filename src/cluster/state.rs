@@ -7,6 +7,7 @@ use bellwether_core::Moment;
 use bellwether_core::adaptive::Adaptive;
 use bellwether_core::breaker::BreakerPair;
 use bellwether_core::budget::{self, Budget};
+use bellwether_core::diversion::Diversion;
 use bellwether_core::limit::{Places, Unseated};
 use bellwether_core::occupancy::Recommendations;
 use bellwether_core::outlier::OutlierDetector;
@@ -33,6 +34,8 @@ pub struct ClusterState {
     pub(super) outlier_detector: OutlierDetector,
     /// Panic state, entered when too few endpoints are available.
     pub(super) panic: Panic,
+    /// Evidence that failing health checks are right, so that a healthy fallback comes before panic mode.
+    pub diversion: Diversion,
     /// `f32` bits: the greatest multiple of its weight, above 1, that an endpoint has asked for; 0 if none has.
     pub(super) greatest: AtomicU32,
     /// Number of lines that ejections have written to the log lately.

@@ -90,7 +90,7 @@ object! {
         heartbeat: Option<Sp<Option<Arc<Heartbeat>>>> = none as "off; on with `leader`, unless that logs in at the endpoints";
         /// Watches the results of real requests, and temporarily ejects endpoints that do worse than the others.
         outlier_detection: Sp<Option<Arc<OutlierDetection>>> = "{}" as "on" for tenants;
-        /// Whether unhealthy endpoints are used as a last resort when too few healthy ones are left. Unless you set this explicitly, an endpoint that looks like a database standby gets no writes.
+        /// Whether unhealthy endpoints are used as a last resort when too few healthy ones are left. Unless you set this explicitly, a [healthy fallback cluster](resilience.md#a-healthy-fallback-comes-before-panic-mode) comes first, and an endpoint that looks like a database standby gets no writes.
         panic: Sp<Option<Panic>> = "{}" as "on, 0%" for tenants;
         /// The time over which a new or recovered endpoint ramps up to its full share of the traffic, starting at a tenth. Set it for a service that needs to warm up.
         slow_start: Sp<Option<Duration>> = "off" for tenants;

@@ -44,6 +44,7 @@ mod ejection;
 mod election_registries;
 mod elections;
 mod etcd;
+mod fallbacks;
 mod fast_paths;
 mod fleet;
 mod floods;

@@ -13,6 +13,8 @@ pub(crate) enum Protection {
     Ejection(u64),
     /// Endpoints that are out get requests.
     Panic,
+    /// The same, although a route of theirs has a fallback cluster.
+    PanicBeforeFallback,
     /// So many endpoints get less than their share.
     SlowStart(u64),
     /// So many retries were refused.
@@ -38,7 +40,7 @@ impl Protection {
         match self {
             Self::Breaker => "circuit_breaker",
             Self::Ejection(_) => "ejection",
-            Self::Panic => "panic",
+            Self::Panic | Self::PanicBeforeFallback => "panic",
             Self::SlowStart(_) => "slow_start",
             Self::RetryBudget(_) => "retry_budget",
             Self::RestartWait(_) => "restart_wait",
@@ -56,7 +58,7 @@ impl Protection {
         match self {
             Self::Breaker => "circuit_breaker: off",
             Self::Ejection(_) => "outlier_detection: off",
-            Self::Panic => "panic: off",
+            Self::Panic | Self::PanicBeforeFallback => "panic: off",
             Self::SlowStart(_) => "slow_start: off",
             Self::RetryBudget(_) => "retry_budget: off",
             Self::RestartWait(_) => "limits.max_queue: 0",
@@ -78,6 +80,9 @@ impl Protection {
                 "ejected endpoints would get requests again, although they may still fail them"
             }
             Self::Panic => "these requests would be refused with 503",
+            Self::PanicBeforeFallback => {
+                "these requests would go to their route's fallback cluster, or be refused with 503 if it has none"
+            }
             Self::SlowStart(_) => "new and recovered endpoints would get their full share at once",
             Self::RetryBudget(_) => "these retries would add to the load of the failing service",
             Self::RestartWait(_) => "these requests would fail at once",
@@ -100,6 +105,9 @@ impl Protection {
             Self::Breaker => "The circuit breaker is refusing requests until its probe requests succeed.".to_owned(),
             Self::Ejection(count) => format!("Outlier detection has ejected {}.", counted(count, "endpoint")),
             Self::Panic => "Panic mode is sending requests to unhealthy endpoints.".to_owned(),
+            Self::PanicBeforeFallback => "Panic mode is sending requests to unhealthy endpoints. A fallback cluster comes first only if it \
+                passes a health check, this cluster fails a check that it has passed before, and `panic` is not set."
+                .to_owned(),
             Self::SlowStart(count) => {
                 format!("Slow start is gradually increasing the traffic to {}.", counted(count, "endpoint"))
             }

@@ -10,6 +10,7 @@ use bellwether_core::shed::OverloadLevel;
 use bellwether_core::slow_start::SlowStart;
 use bellwether_core::{Moment, Reason};
 
+use super::board::{BoardState, PanicReach};
 use crate::context::AdminContext;
 use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_cluster::{Cluster, Endpoint};
@@ -38,6 +39,7 @@ impl Acting {
 
 pub(super) fn gather(
     context: &AdminContext,
+    state: &BoardState,
     snapshot: &Snapshot,
     routes: &[&Route],
     clusters: &[&Cluster],
@@ -58,7 +60,7 @@ pub(super) fn gather(
         all.extend(of_route(route, snapshot));
     }
     for cluster in clusters {
-        all.extend(of_cluster(cluster, now).map(|found| Acting::new(&cluster.name, found)));
+        all.extend(of_cluster(cluster, state, now).map(|found| Acting::new(&cluster.name, found)));
     }
     all
 }
@@ -132,7 +134,7 @@ fn limits_off(cluster: &Cluster) -> impl Iterator<Item = &'static str> {
     .flatten()
 }
 
-fn of_cluster(cluster: &Cluster, now: Moment) -> impl Iterator<Item = Protection> {
+fn of_cluster(cluster: &Cluster, state: &BoardState, now: Moment) -> impl Iterator<Item = Protection> {
     let ejected = cluster
         .endpoints
         .iter()
@@ -145,7 +147,11 @@ fn of_cluster(cluster: &Cluster, now: Moment) -> impl Iterator<Item = Protection
             .is_some_and(|panic| panic.asks_all());
     [
         positive(ejected.count() as u64).map(Protection::Ejection),
-        panics.then_some(Protection::Panic),
+        match state.panic_reach.get(&cluster.name) {
+            Some(PanicReach::Nobody) => None,
+            Some(PanicReach::RoutesWithFallback) => panics.then_some(Protection::PanicBeforeFallback),
+            None => panics.then_some(Protection::Panic),
+        },
         positive(cluster.state.awaiting_return().into()).map(Protection::RestartWait),
         slow_start(cluster, now),
         (cluster.overload_report(now)).map(|_| Protection::ServiceOverload),

@@ -507,8 +507,10 @@ impl AttemptGuard {
         };
         let last_response = &self.cluster.endpoints[self.index].state.last_response;
         last_response.record(outcome, now);
-        if self.is_write {
-            last_response.record_write(outcome, self.kind());
+        if self.is_write
+            && let Some(has_failed) = last_response.record_write(outcome, self.kind())
+        {
+            self.cluster.state.diversion.record_write(has_failed, now);
         }
         self.report_sample();
         let outcome = self.outcome_of_trial().unwrap_or(outcome);
