@@ -57,6 +57,10 @@ pub struct ClusterState {
     pub breakers: BreakerPair,
     pub(super) budgets: VersionedState<Budget>,
     pub(super) group: OnceLock<Arc<Group>>,
+    /// How the near endpoints do, once the cluster has had both near and far ones.
+    pub(super) zones: OnceLock<Arc<bellwether_core::balance::ZoneComparison>>,
+    /// True while zones stay in use although they should be drained.
+    pub(super) refuses_zone_drain: AtomicBool,
 }
 
 impl ClusterState {

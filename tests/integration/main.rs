@@ -131,3 +131,4 @@ mod unknown_sessions;
 mod websocket;
 mod workers;
 mod written;
+mod zones;

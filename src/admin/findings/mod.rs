@@ -28,6 +28,7 @@ mod silence;
 #[cfg(test)]
 mod tests;
 mod writing_reads;
+pub(crate) mod zone;
 
 use std::collections::{BTreeMap, BTreeSet};
 

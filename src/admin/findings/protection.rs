@@ -2,6 +2,7 @@
 //!
 //! They are shown beside the problems, not among them: a slow start after a deployment is nothing to repair.
 
+use bellwether_core::balance::ZoneDoubt;
 use bellwether_core::status::words::counted;
 
 /// A protection that acts at present.
@@ -21,8 +22,8 @@ pub(crate) enum Protection {
     RestartWait(u64),
     /// So many requests got no place under a concurrency limit.
     Queue(u64),
-    /// This percentage of the attempts went to other zones.
-    ZoneSpill(u64),
+    /// This percentage of the attempts went to other zones, for this reason if the near endpoints as a whole do worse.
+    ZoneSpill(u64, Option<ZoneDoubt>),
     /// The overload level is raised.
     Overload,
     /// The process distrusts its own measurements.
@@ -43,7 +44,7 @@ impl Protection {
             Self::RetryBudget(_) => "retry_budget",
             Self::RestartWait(_) => "restart_wait",
             Self::Queue(_) => "queue",
-            Self::ZoneSpill(_) => "zone_spill",
+            Self::ZoneSpill(..) => "zone_spill",
             Self::Overload => "overload",
             Self::SelfHealth => "self_health",
             Self::ServiceOverload => "overload_protection",
@@ -61,7 +62,7 @@ impl Protection {
             Self::RetryBudget(_) => "retry_budget: off",
             Self::RestartWait(_) => "limits.max_queue: 0",
             Self::Queue(_) => "limits.max_in_flight: off",
-            Self::ZoneSpill(_) => "load_balancing.zone_aware: false",
+            Self::ZoneSpill(..) => "load_balancing.zone_aware: false",
             Self::Overload => "runtime.overload: off",
             Self::SelfHealth => "runtime.self_health: off",
             Self::ServiceOverload => "overload_protection: off",
@@ -82,7 +83,7 @@ impl Protection {
             Self::RetryBudget(_) => "these retries would add to the load of the failing service",
             Self::RestartWait(_) => "these requests would fail at once",
             Self::Queue(_) => "the service would get these requests too, which may overload it",
-            Self::ZoneSpill(_) => "requests would be spread evenly over all zones",
+            Self::ZoneSpill(..) => "requests would be spread evenly over all zones",
             Self::Overload => "the proxy could run out of memory or file descriptors, and fail all requests",
             Self::SelfHealth => "the proxy could eject healthy endpoints for its own slowness",
             Self::ServiceOverload => {
@@ -114,8 +115,15 @@ impl Protection {
                 "A concurrency limit refused {} in the last 10 s.",
                 counted(count, "request")
             ),
-            Self::ZoneSpill(percent) => {
-                format!("Zone-aware routing is sending {percent} % of the requests to other zones.")
+            Self::ZoneSpill(percent, doubt) => {
+                let because = match doubt {
+                    None => "",
+                    Some(ZoneDoubt::Failures) => ", because more requests fail in this one",
+                    Some(ZoneDoubt::Throttling) => ", because more requests are rate-limited in this one",
+                    Some(ZoneDoubt::Rejections) => ", because more requests get a client error in this one",
+                    Some(ZoneDoubt::Slowness) => ", because responses are slower in this one",
+                };
+                format!("Zone-aware routing is sending {percent} % of the requests to other zones{because}.")
             }
             Self::Overload => "Overload protection is shedding load.".to_owned(),
             Self::SelfHealth => {

@@ -97,6 +97,13 @@ pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) ->
             leader,
             ..ClusterFacts::default()
         };
+        // A drained zone is the last resort, and the service is not down while it serves.
+        facts.succeeds = cluster.endpoints.iter().any(|endpoint| {
+            endpoint.is_in_drained_zone()
+                && endpoint.state.last_response.answered_within(RECENT, now)
+                && endpoint.metrics.recent.counts().successes_in_row > 0
+                && cluster.metrics.is_in_panic()
+        });
         let mut working = BTreeSet::new();
         let listed = || cluster.endpoints.iter().filter(|endpoint| !is_drained(endpoint));
         for endpoint in listed() {

@@ -21,3 +21,4 @@ mod shares;
 mod sources;
 pub(super) mod stream;
 pub(crate) mod traffic;
+mod zones;
