@@ -83,7 +83,7 @@ async fn requests_leave_a_zone_with_more_errors_and_status_says_why() {
     };
     trial(500, "because more requests fail in this one").await;
     trial(429, "because more requests are rate-limited in this one").await;
-    trial(404, "because more requests get a client error in this one").await;
+    trial(404, "because more requests are rejected in this one").await;
 }
 
 #[tokio::test]

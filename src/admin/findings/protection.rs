@@ -120,7 +120,7 @@ impl Protection {
                     None => "",
                     Some(ZoneDoubt::Failures) => ", because more requests fail in this one",
                     Some(ZoneDoubt::Throttling) => ", because more requests are rate-limited in this one",
-                    Some(ZoneDoubt::Rejections) => ", because more requests get a client error in this one",
+                    Some(ZoneDoubt::Rejections) => ", because more requests are rejected in this one",
                     Some(ZoneDoubt::Slowness) => ", because responses are slower in this one",
                 };
                 format!("Zone-aware routing is sending {percent} % of the requests to other zones{because}.")
