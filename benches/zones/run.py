@@ -40,6 +40,8 @@ RECOVERY = 45
 PATIENCE = 1
 #: Traffic is back once this share of the attempts of five seconds stays in the zone.
 BACK = 0.9
+#: A result is distorted if 1 % of its requests were sent later than this many seconds.
+MOST_LATE = 0.2
 
 
 @dataclass
@@ -148,7 +150,8 @@ def table_lines(options: argparse.Namespace, row: str) -> str:
     for contender, result in zip(options.contenders, asyncio.run(measure(row, options)), strict=True):
         back = f"not in {RECOVERY - 5} s" if result.back_after is None else f"{result.back_after} s"
         cells = [ROWS[row], CONTENDERS[contender], f"{100 * result.lost / result.requests:.1f} %", f"{100 * result.left:.1f} %"]
-        cells += ["-" if contender == "no-zones" or row == "healthy" else back, f"{1000 * result.late:.0f}"]
+        cells.append("-" if contender == "no-zones" or row == "healthy" else back)
+        cells.append(f"{1000 * result.late:.0f}" + (" DISTORTED" if result.late > MOST_LATE else ""))
         lines.append(f"| {' | '.join(cells)} |")
     return "\n".join(lines)
 
