@@ -199,6 +199,10 @@ spec:
                       description: "How an endpoint is chosen for each request."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
+                    drain_zones:
+                      description: "[Drains](zones.md#drain-a-zone) these zones: their endpoints get new requests only if no other can serve them."
+                      nullable: true
+                      x-kubernetes-preserve-unknown-fields: true
                     sticky:
                       description: "Turns on sticky sessions, which use a cookie to keep sending each client to the same endpoint."
                       nullable: true
