@@ -14,7 +14,7 @@
 //!   ([`Load::unheard`], then [`Load::wait`]).
 //! * *Rest*: a count-based average of the time from the head of a response to its end.
 //! * *Success*: a count-based average share of successes, from 1.0, which makes fast failures expensive.
-//! * *Room*: the number of waiting attempts up to which a near endpoint is preferred. It is learned only in a cluster with zones.
+//! * *Room*: the number of unfinished requests up to which a near endpoint is preferred. It is learned only in a cluster with zones.
 //!
 //! A value and its time stamp belong together and therefore share one 64-bit word: 32 bits of `f32` and 32 bits of 1.05 ms
 //! ticks.
@@ -245,10 +245,11 @@ impl Load {
         self.hanging.load(Ordering::Relaxed)
     }
 
-    /// True if one more waiting attempt is within what the endpoint has shown to serve in time.
+    /// True if one more request is within what the endpoint has shown to serve in time. Unfinished bodies count, or an endpoint that sends
+    /// heads and then stalls would keep all requests until the first clients give up.
     pub(super) fn has_room(&self) -> bool {
         // Ordering: Relaxed; a pick is a guess anyway.
-        self.waiting() < self.room.load(Ordering::Relaxed) / ONE_PLACE
+        self.requests() < self.room.load(Ordering::Relaxed) / ONE_PLACE
     }
 
     /// Learns from a response, if at least half of the room was in use. While that is full, it grows by a tenth in each response time,
@@ -256,10 +257,12 @@ impl Load {
     pub(super) fn adjust_room(&self, is_late: bool) {
         // Ordering: Relaxed; a sample that loses a race is lost.
         let room = self.room.load(Ordering::Relaxed);
-        if (self.waiting() + 1).saturating_mul(2 * ONE_PLACE) >= room {
+        if (self.requests() + 1).saturating_mul(2 * ONE_PLACE) >= room {
+            // A response that ends in time shows that the streams beside it are not in its way.
+            let streams = self.requests().saturating_sub(self.waiting());
             let next = match is_late {
                 true => (room - ONE_PLACE / 2).max(ONE_PLACE),
-                false => room.saturating_add(1),
+                false => room.max(streams.saturating_mul(ONE_PLACE)).saturating_add(1),
             };
             self.room.store(next, Ordering::Relaxed);
         }

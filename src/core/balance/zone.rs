@@ -7,8 +7,9 @@
 //!
 //! * the near endpoints together do worse than the far ones ([`ZoneComparison`]);
 //! * this endpoint has not answered its latest request in the time that far ones need, or has requests that hang;
-//! * it has as many requests waiting as it has shown to serve in time ([`Load::has_room`](super::Load::has_room)). Response times show a queue only when it
-//!   is already long, and a far endpoint having fewer requests in flight shows nothing, because it gets hardly any;
+//! * it has as many unfinished requests as it has shown to serve in time ([`Load::has_room`](super::Load::has_room)). Response times show
+//!   a queue only when it is already long, and a far endpoint having fewer requests in flight shows nothing, because it gets
+//!   hardly any;
 //! * it is in slow start, or its weight is lower than those elsewhere;
 //! * the request is one of the few [`SAMPLED`] ones, without which nothing would be known about far endpoints.
 
