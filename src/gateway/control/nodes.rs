@@ -70,7 +70,7 @@ pub(super) async fn run(client: kube::Client, changes: mpsc::Sender<Change>, hea
             let (mut addresses, mut zones) = (BTreeSet::new(), BTreeMap::new());
             for (name, node) in nodes.borrow().iter().flatten() {
                 addresses.extend(node.addresses.iter().cloned());
-                zones.extend(node.zone.clone().map(|zone| (name.name.clone(), zone)));
+                zones.extend(node.zone.clone().map(|zone| (name.name.to_string(), zone)));
             }
             drop(changes.send(Change::Nodes(addresses, zones)).await);
         }
