@@ -132,3 +132,4 @@ mod unknown_sessions;
 mod websocket;
 mod workers;
 mod written;
+mod zones;

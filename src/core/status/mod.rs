@@ -23,7 +23,7 @@ pub use counts::{EgressNote, FailureCounts, GRPC_ERROR, NO_RESPONSE, PRESENT, is
 pub use culprits::Culprits;
 pub use disagreement::{endpoints_disagree, suspect_lost_data};
 pub use dropped::{Dropped, Tally};
-pub use failing_endpoint::{EndpointAttempts, endpoints_fail};
+pub use failing_endpoint::{EndpointAttempts, endpoints_fail, fails_often};
 pub use finding::{Finding, Impact};
 pub use harm::{Harm, RecentHarm, hanging_requests, judge_by_clients};
 pub use http2::{FullConnection, moved_to_http1};
