@@ -110,7 +110,9 @@ impl Occupancy {
         let correlation = LEAST_CORRELATION.max(STANDARD_ERRORS * weight.sqrt());
         let is_clear = covariance > LEAST_EFFECT * self.place * self.delay
             && covariance > correlation * variances.sqrt();
-        self.recommended_for = match is_clear && self.time >= QUICK.as_secs_f32() {
+        self.recommended_for = match is_clear {
+            // A quick service that has stalled for a moment must not be queried for long afterwards.
+            _ if self.time < QUICK.as_secs_f32() => 0,
             true => self.samples.min(MEMORY) * LASTING,
             false => self.recommended_for.saturating_sub(1),
         };
@@ -251,5 +253,10 @@ mod tests {
             (100..1_500).for_each(|second| burst(&mut server, second, step, false));
             assert!(!server.report().has_queue);
         }
+
+        let mut server = Occupancy::default();
+        (0..100).for_each(|second| burst(&mut server, second, 50, true));
+        (100..300).for_each(|second| burst(&mut server, second, 1, true));
+        assert!(!server.report().has_queue, "it is quick again");
     }
 }
