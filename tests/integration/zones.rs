@@ -41,7 +41,7 @@ async fn zone(proxy: &Proxy, arguments: &str, code: i32) -> String {
 async fn responders(proxy: &Proxy, method: &str) -> String {
     let mut names = BTreeSet::new();
     for _ in 0..20 {
-        names.insert(ask(proxy.web(), method, "/", "", b"").await.text().to_string());
+        names.insert(ask(proxy.web(), method, "/", "", b"").await.text());
     }
     names.into_iter().collect()
 }

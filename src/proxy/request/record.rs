@@ -249,7 +249,7 @@ impl RequestCx {
             let count = |direction, bytes| {
                 cluster
                     .metrics
-                    .zone_bytes(self.worker.id, locality, direction, bytes)
+                    .zone_bytes(self.worker.id, locality, direction, bytes);
             };
             count(Direction::Sent, self.replay.received());
             count(Direction::Received, self.record.bytes_out);

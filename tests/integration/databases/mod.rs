@@ -13,9 +13,9 @@ mod redis;
 mod writing_reads;
 
 use std::net::SocketAddr;
-use std::time::Instant;
 
 use serde_json::Value;
+use tokio::time::Instant;
 
 use crate::support::client::get;
 use crate::support::eventually_async;
