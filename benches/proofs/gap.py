@@ -33,7 +33,7 @@ async def run(lab, ack):
     await asyncio.sleep(ALONE)
     postgres.kill(old)
     network.mend()
-    final, _ = await settled(postgres)
+    final = await settled(postgres)
     await proxy.steady("db")
     await asyncio.sleep(3)
     until.set()
