@@ -179,7 +179,6 @@ fn obey(context: &AdminContext, command: OperatorCommand) {
             answer.send(done).unwrap();
         }
         OperatorCommand::Quit { .. } => {}
-        OperatorCommand::ApplyZoneDrains { answer } => answer.send(()).unwrap(),
         OperatorCommand::SetEndpoint {
             cluster,
             address,

@@ -310,8 +310,7 @@ impl Supervisor {
                     }
                     OperatorCommand::Drain { answer } => drop(answer.send(())),
                     // Dropping the sender reports that the order is refused.
-                    OperatorCommand::Reload { .. } | OperatorCommand::Quit { now: false } | OperatorCommand::SetEndpoint { .. }
-                    | OperatorCommand::ApplyZoneDrains { .. } => {}
+                    OperatorCommand::Reload { .. } | OperatorCommand::Quit { now: false } | OperatorCommand::SetEndpoint { .. } => {}
                 },
             }
         }

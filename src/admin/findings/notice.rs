@@ -121,12 +121,6 @@ pub enum Notice {
         reason: String,
         until: Moment,
     },
-    /// An operator has drained a zone.
-    ZoneDrained {
-        zone: String,
-        reason: String,
-        until: Moment,
-    },
 }
 
 impl Notice {
@@ -202,7 +196,6 @@ impl Notice {
                 reason,
                 until,
             } => order(drained(cluster, address), reason, *until),
-            Self::ZoneDrained { zone, reason, until } => order(super::zone::drained(zone), reason, *until),
         })
     }
 }

@@ -3,7 +3,6 @@
 //! Once a second the `monitor` gathers facts, lets [`crate::findings`] judge them, and leaves the result on the
 //! `board`. The `overview` is built from that only when a client asks for it.
 
-mod blame;
 pub(super) mod board;
 mod called;
 mod clusters;
@@ -22,4 +21,3 @@ mod shares;
 mod sources;
 pub(super) mod stream;
 pub(crate) mod traffic;
-mod zones;

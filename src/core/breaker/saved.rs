@@ -116,7 +116,6 @@ impl Breaker {
             slowest_failure: AtomicU64::new(0),
             window,
             inner: Mutex::new(LockedState {
-                opened: None,
                 openings: saved.openings,
                 closed: entered,
                 shut: entered,

@@ -225,10 +225,7 @@ impl Rounds {
                         .map(Target::Workload),
                 );
             }
-            Change::Nodes(addresses, zones) => {
-                if let Some((mesh, _)) = &self.mesh {
-                    mesh.set_zones(zones);
-                }
+            Change::Nodes(addresses) => {
                 self.has_nodes = true;
                 self.is_outdated |= self.objects.set_nodes(&addresses);
             }

@@ -48,8 +48,6 @@ impl Traffic {
             "EJECTED",
             "ABANDONED/S",
             "VIA",
-            "CROSS-ZONE",
-            "CROSS-ZONE-BYTES",
         ];
         let mut rows = vec![head.map(str::to_owned)];
         rows.extend(self.calls.iter().map(row));
@@ -137,9 +135,8 @@ impl Traffic {
     }
 }
 
-fn row(call: &Call) -> [String; 16] {
+fn row(call: &Call) -> [String; 14] {
     let figures = &call.figures;
-    let share = |share: Option<f64>| share.map_or_else(|| "-".to_owned(), percent);
     [
         call.from.clone(),
         with_port(&call.to, call.port),
@@ -150,7 +147,7 @@ fn row(call: &Call) -> [String; 16] {
         }
         .to_owned(),
         format!("{:.1}", figures.requests_per_second),
-        share(figures.success_rate),
+        figures.success_rate.map_or_else(|| "-".to_owned(), percent),
         time(figures.p50_ms),
         time(figures.p95_ms),
         time(figures.p99_ms),
@@ -160,8 +157,6 @@ fn row(call: &Call) -> [String; 16] {
         call.ejected_endpoints.to_string(),
         format!("{:.1}", figures.abandoned_per_second),
         call.via.clone().unwrap_or_else(|| "-".to_owned()),
-        share(figures.cross_zone_requests),
-        share(figures.cross_zone_bytes),
     ]
 }
 

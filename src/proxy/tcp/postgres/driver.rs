@@ -408,12 +408,13 @@ impl Driver {
             (Role::Primary, &mut self.primary, primary),
             (Role::Replica, &mut self.replica, replica),
         ] {
-            if let Some(server) = server.as_mut().filter(|server| !server.waits())
-                && let Some((socket, peer)) = server.socket().zip(self.session.server(role))
-                && let Some(count) = socket.read(peer, is_readable, task)
+            if let Some((socket, peer)) = server
+                .as_mut()
+                .filter(|server| !server.waits())
+                .and_then(Server::socket)
+                .zip(self.session.server(role))
             {
-                has_read = true;
-                server.count_bytes(self.cx.worker.id, Direction::Received, count);
+                has_read |= socket.read(peer, is_readable, task).is_some();
             }
         }
         let count = self.client.read(self.session.client(), client, task);
@@ -431,11 +432,7 @@ impl Driver {
         ] {
             let Some(server) = slot else { continue };
             match (server.waits(), server.socket(), self.session.server(role)) {
-                (false, Some(socket), Some(peer)) => {
-                    let written = socket.write(peer, task);
-                    server.count_bytes(self.cx.worker.id, Direction::Sent, written);
-                    count += written;
-                }
+                (false, Some(socket), Some(peer)) => count += socket.write(peer, task),
                 (_, Some(_), None) => *slot = None,
                 _ => {}
             }

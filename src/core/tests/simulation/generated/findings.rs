@@ -8,7 +8,7 @@ use super::world::{Crowd, Difference, Event, Kind, Machine, Operation, Shutdown,
 use crate::settings::{Rule, Settings};
 use crate::world::{Fault, OnDisconnect};
 
-pub const READ: Operation = Operation {
+const READ: Operation = Operation {
     method: "GET",
     url: Url::WithId,
     kind: Kind::Ordinary,
@@ -18,16 +18,16 @@ pub const READ: Operation = Operation {
     cached: 0.0,
     missing: 0.0,
 };
-pub const HALF_READS: Operation = Operation {
+const HALF_READS: Operation = Operation {
     popularity: 0.5,
     ..READ
 };
-pub const HALF_WRITES: Operation = Operation {
+const HALF_WRITES: Operation = Operation {
     method: "POST",
     ..HALF_READS
 };
 
-pub const MACHINE: Machine = Machine {
+const MACHINE: Machine = Machine {
     weight: 1,
     slowness: 1.0,
     distance: 0.0,
@@ -35,7 +35,7 @@ pub const MACHINE: Machine = Machine {
     quota: None,
 };
 
-pub const fn crowd(rate: f64) -> Crowd {
+const fn crowd(rate: f64) -> Crowd {
     Crowd {
         rate,
         closed_loop: None,
@@ -47,10 +47,9 @@ pub const fn crowd(rate: f64) -> Crowd {
     }
 }
 
-pub fn world(machines: &[Machine], operations: &[Operation], rate: f64, event: Event) -> World {
+fn world(machines: &[Machine], operations: &[Operation], rate: f64, event: Event) -> World {
     World {
         proxies: 1,
-        zones: 1,
         policy: BalancePolicy::default(),
         has_health_checks: false,
         has_authorization: true,
