@@ -94,6 +94,9 @@ _bellwether() {
             bellwether,wait)
                 cmd="bellwether__subcmd__wait"
                 ;;
+            bellwether,zone)
+                cmd="bellwether__subcmd__zone"
+                ;;
             bellwether__subcmd__cache,purge)
                 cmd="bellwether__subcmd__cache__subcmd__purge"
                 ;;
@@ -122,7 +125,7 @@ _bellwether() {
 
     case "${cmd}" in
         bellwether)
-            opts="-h -V --help --version run demo check config status events tap breaker cache endpoint explain leader sessions transaction copies stores fleet capture schema reload drain undrain quit wait log-level version"
+            opts="-h -V --help --version run demo check config status events tap breaker cache endpoint zone explain leader sessions transaction copies stores fleet capture schema reload drain undrain quit wait log-level version"
             if [[ ${cur} == -* || ${COMP_CWORD} -eq 1 ]] ; then
                 COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
                 return 0
@@ -1303,6 +1306,52 @@ _bellwether() {
                     return 0
                     ;;
                 --timeout)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                *)
+                    COMPREPLY=()
+                    ;;
+            esac
+            COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+            return 0
+            ;;
+        bellwether__subcmd__zone)
+            opts="-c -h --for --reason --force --wait --max --admin --admin-token-file --admin-ca --config --help drain undrain"
+            if [[ ${cur} == -* || ${COMP_CWORD} -eq 2 ]] ; then
+                COMPREPLY=( $(compgen -W "${opts}" -- "${cur}") )
+                return 0
+            fi
+            case "${prev}" in
+                --for)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --reason)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --max)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --admin)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --admin-token-file)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --admin-ca)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                --config)
+                    COMPREPLY=($(compgen -f "${cur}"))
+                    return 0
+                    ;;
+                -c)
                     COMPREPLY=($(compgen -f "${cur}"))
                     return 0
                     ;;

@@ -36,6 +36,7 @@ complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "tap" -d 'Watc
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "breaker" -d 'Open a circuit breaker for maintenance, or close it again'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "cache" -d 'Purge responses from the cache of a running proxy'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "endpoint" -d 'Drain an endpoint for maintenance, or simulate its failure in a drill'
+complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "zone" -d 'Drain a zone in all clusters, for maintenance or because it is in trouble'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "explain" -d 'Show which route a request would take, and why earlier routes do not match'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "leader" -d 'Show which member of a cluster is the leader and why, or pause writes for a switchover'
 complete -c bellwether -n "__fish_bellwether_needs_command" -f -a "sessions" -d 'List PostgreSQL sessions with their client, role, database, servers, state and what pins them'
@@ -137,6 +138,16 @@ complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -s c -l 
 complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l force -d 'Go ahead even if the cluster has no other healthy endpoint'
 complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -l wait -d 'With `drain`: wait until the endpoint\'s requests, streams and connections have finished'
 complete -c bellwether -n "__fish_bellwether_using_subcommand endpoint" -s h -l help -d 'Print help (see more with \'--help\')'
+complete -c bellwether -n "__fish_bellwether_using_subcommand zone" -l for -d 'How long the drain lasts: 10m by default, 24h at most' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand zone" -l reason -d 'A reason to show in `status`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand zone" -l max -d 'Time limit for --wait: 60s by default' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand zone" -l admin -d 'Admin address of the running proxy: `http://HOST:PORT`, `https://HOST:PORT` or `unix:PATH`' -r
+complete -c bellwether -n "__fish_bellwether_using_subcommand zone" -l admin-token-file -d 'File that contains the token from `admin.auth`; alternatively, put the token itself in `$BELLWETHER_ADMIN_TOKEN`' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand zone" -l admin-ca -d 'PEM file with the CA certificate to trust for an `https` admin address' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand zone" -s c -l config -d 'Configuration file from which to read the admin address' -r -F
+complete -c bellwether -n "__fish_bellwether_using_subcommand zone" -l force -d 'Go ahead even if some clusters have no healthy endpoint elsewhere; those keep using the zone'
+complete -c bellwether -n "__fish_bellwether_using_subcommand zone" -l wait -d 'Wait until the zone\'s requests, streams and connections have finished'
+complete -c bellwether -n "__fish_bellwether_using_subcommand zone" -s h -l help -d 'Print help (see more with \'--help\')'
 complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -s H -l header -d 'Request header, written as `name: value`; may be repeated' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l client-ip -d 'IP address of the client; the default is this machine' -r
 complete -c bellwether -n "__fish_bellwether_using_subcommand explain" -l peer -d 'SPIFFE ID of the client; by default the client has no certificate' -r

@@ -74,7 +74,7 @@ tests:
       - expr: count by (subject) (ALERTS{alertstate="firing",alertname="BellwetherUsersAffected"})
         eval_time: 3m
         exp_samples: []
-  - name: a cluster that is empty, unreachable or drained, but not one that responds with errors
+  - name: a cluster that is empty, unreachable or drained, but not one that responds with errors or that nobody needs
     interval: 1m
     input_series:
       - { series: 'bellwether_endpoints{cluster="empty",state="available"}', values: 0+0x3 }
@@ -90,6 +90,9 @@ tests:
       - { series: 'bellwether_endpoints{cluster="errors",state="available"}', values: 1+0x3 }
       - { series: 'bellwether_problems{subject="errors",kind="down",severity="refusing"}', values: 1+0x3 }
       - { series: 'bellwether_upstream_attempts_total{cluster="errors",code="503"}', values: 0+9x3 }
+      - { series: 'bellwether_endpoints{cluster="blue",state="available"}', values: 0+0x3 }
+      - { series: 'bellwether_endpoints{cluster="blue",state="check_failed"}', values: 2+0x3 }
+      - { series: 'bellwether_problems{subject="blue",kind="down",severity="covered"}', values: 1+0x3 }
       - { series: 'bellwether_endpoints{cluster="idle",state="available"}', values: 1+0x3 }
       - { series: 'bellwether_problems{subject="idle",kind="down",severity="later"}', values: 1+0x3 }
     promql_expr_test:

@@ -77,6 +77,7 @@ groups:
         annotations:
           summary: "Route {{ $labels.route }} responds to {{ $value | humanizePercentage }} of its calls with UNIMPLEMENTED"
           description: If the access log shows them at one endpoint, it may run another version or another service.
+      # The first half leaves out a cluster that users do not miss, because it has a weight of 0 or a fallback cluster serves for it.
       # The second half is for an empty cluster, and for the last endpoint, which stays available although it cannot be reached.
       - alert: BellwetherNoEndpoint
         expr: |
@@ -84,6 +85,8 @@ groups:
           and sum by (job, namespace, workload, pod, instance, cluster) (bellwether_endpoints) > 0
           unless
           sum by (job, namespace, workload, pod, instance, cluster) (rate(bellwether_upstream_attempts_total{outcome="success"}[2m])) > 0
+          unless on (job, instance, cluster) label_replace(
+            bellwether_problems{severity="covered",kind=~"no_endpoint|down|tls_failed|breaker_open"}, "cluster", "$1", "subject", "(.+)")
           or
           sum by (job, namespace, workload, pod, instance, cluster) (bellwether_endpoints)
           and on (job, instance, cluster) label_replace(

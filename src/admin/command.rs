@@ -50,6 +50,11 @@ pub enum OperatorCommand {
         /// Sender for the result; false if there is no such endpoint.
         answer: oneshot::Sender<bool>,
     },
+    /// Apply a change of the drained zones to all clusters.
+    ApplyZoneDrains {
+        /// Sender for the confirmation.
+        answer: oneshot::Sender<()>,
+    },
 }
 
 /// Result of a reload.

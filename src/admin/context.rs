@@ -15,6 +15,7 @@ use super::security::Security;
 use super::sessions::Predecessor;
 use super::status::board::StatusBoard;
 use super::switchover::Resumes;
+use super::zone_drains::ZoneDrains;
 use bellwether_config::read::ConfigRecording;
 use bellwether_config::{Document, show};
 use bellwether_net::clock::Clock;
@@ -87,6 +88,8 @@ pub struct AdminState {
     pub status: StatusBoard,
     /// Closed during a replacement.
     pub orders: OrderGate,
+    /// Zones that operators have drained.
+    pub zone_drains: ZoneDrains,
     pub(super) overrides: Overrides,
     pub(super) drills: Drills,
     pub(super) predecessor: Predecessor,
@@ -101,6 +104,7 @@ impl Default for AdminState {
         Self {
             status: StatusBoard::default(),
             orders: OrderGate::default(),
+            zone_drains: ZoneDrains::default(),
             overrides: Overrides::default(),
             drills: Drills::default(),
             predecessor: Predecessor::default(),

@@ -11,6 +11,7 @@ use super::inspect;
 use super::operate::no_endpoint;
 use super::overrides::Shown;
 use super::problem::{self, Problem};
+use bellwether_cluster::{Cluster, Endpoint};
 
 #[derive(Debug, Serialize)]
 struct DrainProgress {
@@ -18,6 +19,13 @@ struct DrainProgress {
     address: String,
     #[serde(rename = "override")]
     drain: Option<Shown>,
+    #[serde(flatten)]
+    running: Running,
+}
+
+/// What is still running at some endpoints.
+#[derive(Debug, Serialize)]
+pub(super) struct Running {
     /// Running requests, including streams and WebSockets, and open connections of TCP listeners.
     in_flight: u32,
     /// PostgreSQL sessions that use the endpoint. With a connection pool, they are not part of `in_flight`.
@@ -27,6 +35,30 @@ struct DrainProgress {
     previous_process: bool,
 }
 
+impl Running {
+    pub(super) const fn beside(previous_process: bool) -> Self {
+        Self {
+            in_flight: 0,
+            sessions: 0,
+            previous_process,
+        }
+    }
+
+    /// Adds the endpoints of a cluster for which `counts` is true.
+    pub(super) fn add(&mut self, cluster: &Cluster, counts: impl Fn(&Endpoint) -> bool) {
+        let endpoints = || cluster.endpoints.iter().filter(|endpoint| counts(endpoint));
+        let is_counted =
+            |server: &Option<String>| endpoints().any(|endpoint| server.as_deref() == Some(&*endpoint.label));
+        let sessions = cluster.session_views().into_iter();
+        self.sessions += sessions
+            .filter(|session| is_counted(&session.member) || is_counted(&session.replica))
+            .count();
+        self.in_flight += endpoints()
+            .map(|endpoint| endpoint.state.load.in_flight())
+            .sum::<u32>();
+    }
+}
+
 pub(super) async fn show(
     State(context): State<Arc<AdminContext>>,
     Path((name, address)): Path<(String, String)>,
@@ -34,20 +66,15 @@ pub(super) async fn show(
     let previous_process = context.kept.predecessor.is_running().await;
     let snapshot = context.cell.load();
     let cluster = inspect::find(&snapshot, &name)?;
-    let mut endpoints = cluster.endpoints.iter();
-    let Some(endpoint) = endpoints.find(|endpoint| *endpoint.label == *address) else {
+    let is_named = |endpoint: &Endpoint| *endpoint.label == *address;
+    if !cluster.endpoints.iter().any(is_named) {
         return Err(no_endpoint(&name, &address));
-    };
-    let is_endpoint = |server: &Option<String>| server.as_deref() == Some(address.as_str());
-    let sessions = cluster.session_views().into_iter();
-    let sessions = sessions
-        .filter(|session| is_endpoint(&session.member) || is_endpoint(&session.replica))
-        .count();
+    }
+    let mut running = Running::beside(previous_process);
+    running.add(cluster, is_named);
     Ok(problem::ok(&DrainProgress {
         drain: context.kept.overrides.get(&name, &address),
-        in_flight: endpoint.state.load.in_flight(),
-        sessions,
-        previous_process,
+        running,
         cluster: name,
         address,
     }))

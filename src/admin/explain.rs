@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 
 use super::breakers::{InTheWay, in_the_way};
 use super::explain_edge::{self, EdgeNote};
+use super::explain_fallback;
 use super::explain_spelling;
 use super::inspect::{ActionView, ClusterShare};
 use super::limits;
@@ -336,9 +337,11 @@ pub fn explain(
                 );
                 if let Some(now) = now {
                     ask_breakers(&mut explanation, snapshot, route, now);
-                    ask_limits(&mut explanation, snapshot, route, &view, now);
+                    let is_diverted = explain_fallback::amend(&mut explanation, snapshot, route);
+                    ask_limits(&mut explanation, snapshot, route, &view, is_diverted, now);
                 }
                 add_edge(&mut explanation, snapshot, route, &view, &question.body, now);
+                explanation.edge.extend(explain_fallback::note(snapshot, route));
             }
         }
         None => not_found(&mut explanation, snapshot, listener, &view),
@@ -598,9 +601,10 @@ fn ask_limits(
     snapshot: &Snapshot,
     route: &Route,
     view: &RequestView<'_>,
+    is_diverted: bool,
     now: Moment,
 ) {
-    let passes = !explanation.breakers.iter().any(|breaker| breaker.refuses);
+    let passes = !is_diverted && !explanation.breakers.iter().any(|breaker| breaker.refuses);
     let of_clusters = || limits::of_clusters(snapshot, route).filter(|_| passes);
     if let Some(result) = limits::of_route(route, view, now).or_else(of_clusters) {
         explanation.result = result;
@@ -670,10 +674,7 @@ fn ask_breakers(explanation: &mut Explanation, snapshot: &Snapshot, route: &Rout
         }
     }
     if let (true, Some(breaker)) = (is_refused, explanation.breakers.first()) {
-        explanation.result = format!(
-            "would be refused with 503 breaker_open: breaker {} is {} {}",
-            breaker.id, breaker.state, breaker.why
-        );
+        explanation.result = explain_fallback::of_breaker(snapshot, route, breaker);
     } else if !route.breakers.places().is_empty() && explanation.placements.is_empty() {
         explanation.result = sentence(&names, &explanation.candidates);
     }

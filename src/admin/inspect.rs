@@ -45,6 +45,7 @@ const PATHS: &[&str] = &[
     "GET /api/v1/clusters/{cluster}/endpoints/{address}/override",
     "PUT, DELETE /api/v1/clusters/{cluster}/endpoints/{address}/override",
     "PUT, DELETE /api/v1/clusters/{cluster}/endpoints/{address}/drill",
+    "GET, PUT, DELETE /api/v1/zones/{zone}/override",
     "GET /api/v1/breakers",
     "GET, PUT, DELETE /api/v1/breakers/{breaker}",
     "GET /api/v1/leaders",

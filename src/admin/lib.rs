@@ -23,6 +23,7 @@ mod drills;
 mod events;
 mod explain;
 mod explain_edge;
+mod explain_fallback;
 mod explain_spelling;
 pub mod findings;
 mod fleet;
@@ -59,6 +60,7 @@ mod tap;
 #[cfg(test)]
 mod tests;
 mod transactions;
+mod zone_drains;
 
 use std::sync::Arc;
 
@@ -91,6 +93,7 @@ pub use status::board::StatusBoard;
 pub use status::monitor::monitor;
 pub use stores::{ClusterStoresView, StoreView, StoresView};
 pub use transactions::{StepView, TransactionList, TransactionView};
+pub use zone_drains::{SavedZoneDrain, ZoneDrains};
 
 use content::MAX_BODY;
 use problem::Problem;
@@ -158,6 +161,12 @@ fn order_routes(context: &Arc<AdminContext>) -> Router<Arc<AdminContext>> {
         .route(
             "/clusters/{cluster}/endpoints/{address}/drill",
             put(drills::start).delete(drills::end),
+        )
+        .route(
+            "/zones/{zone}/override",
+            get(zone_drains::show)
+                .put(zone_drains::start)
+                .delete(zone_drains::end),
         )
         .route(
             "/breakers/{*id}",

@@ -45,13 +45,14 @@ pub(super) fn of_route(route: &Route, view: &RequestView<'_>, now: Moment) -> Op
 
 /// Sentence for a route whose clusters are all at their limits.
 pub(super) fn of_clusters(snapshot: &Snapshot, route: &Route) -> Option<String> {
-    let mut clusters = route
-        .action
-        .clusters()
-        .iter()
-        .filter_map(|id| snapshot.cluster(*id));
-    let name = &clusters.clone().next()?.name;
-    clusters
+    let clusters = || {
+        route
+            .action
+            .clusters_in_use()
+            .filter_map(|id| snapshot.cluster(id))
+    };
+    let name = &clusters().next()?.name;
+    clusters()
         .all(|cluster| cluster.is_full(route.priority))
         .then(|| format!("would wait, or be refused with 503: cluster {name} is at its concurrency limit"))
 }

@@ -4,6 +4,7 @@
 //! Handlers translate requests and wait, and the supervisor executes the commands ([`OperatorCommand`]).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::Extension;
 use axum::extract::{Path, State};
@@ -162,14 +163,24 @@ pub(super) async fn log(
 
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct OverrideRequest {
+pub(super) struct OverrideRequest {
     action: DoneTo,
     /// Duration with a unit, such as `10m`.
     ttl: Option<String>,
     reason: Option<String>,
     author: Option<String>,
     #[serde(default)]
-    force: bool,
+    pub(super) force: bool,
+}
+
+impl OverrideRequest {
+    /// The override that it asks for, and its length.
+    pub(super) fn terms(self, peer: Option<&PeerInfo>) -> Result<(Shown, Duration), Problem> {
+        let ttl = read_ttl(self.ttl.as_deref())?;
+        let from = peer.map_or_else(|| "unknown".to_owned(), |peer| peer.peer.to_string());
+        let (reason, author) = (said(self.reason, "")?, said(self.author, &from)?);
+        Ok((Shown::new(self.action, reason, author, ttl), ttl))
+    }
 }
 
 #[derive(Debug, Serialize)]
@@ -187,9 +198,8 @@ pub(super) async fn set_override(
     body: LimitedContent,
 ) -> Result<Response, Problem> {
     let request: OverrideRequest = read(&body)?;
-    let ttl = read_ttl(request.ttl.as_deref())?;
-    let from = peer.map_or_else(|| "unknown".to_owned(), |peer| peer.peer.to_string());
-    let (reason, author) = (said(request.reason, "")?, said(request.author, &from)?);
+    let is_forced = request.force;
+    let (shown, ttl) = request.terms(peer.as_deref())?;
     {
         let snapshot = context.cell.load();
         let cluster = inspect::find(&snapshot, &name)?;
@@ -200,7 +210,7 @@ pub(super) async fn set_override(
         if others.clone().count() == cluster.endpoints.len() {
             return Err(no_endpoint(&name, &address));
         }
-        if !request.force && !others.clone().any(Endpoint::is_usable) {
+        if !is_forced && !others.clone().any(Endpoint::is_usable) {
             return Err(
                 Problem::new(409, format!("cluster `{name}` would be left without an endpoint"))
                     .help("add \"force\": true to do it all the same"),
@@ -210,10 +220,9 @@ pub(super) async fn set_override(
     if context.kept.overrides.is_full() {
         return Err(Problem::new(409, "too many overrides at once"));
     }
-    if !set_endpoint(&context.control, &name, &address, true, &reason).await? {
+    if !set_endpoint(&context.control, &name, &address, true, &shown.reason).await? {
         return Err(no_endpoint(&name, &address));
     }
-    let shown = Shown::new(request.action, reason, author, ttl);
     override_timers::keep(&context, name.clone(), address.clone(), shown.clone(), ttl);
     Ok(problem::ok(&OverrideView {
         cluster: name,

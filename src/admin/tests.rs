@@ -179,6 +179,7 @@ fn obey(context: &AdminContext, command: OperatorCommand) {
             answer.send(done).unwrap();
         }
         OperatorCommand::Quit { .. } => {}
+        OperatorCommand::ApplyZoneDrains { answer } => answer.send(()).unwrap(),
         OperatorCommand::SetEndpoint {
             cluster,
             address,

@@ -31,6 +31,8 @@ pub(super) struct Checker {
     pub(super) cluster: Arc<str>,
     pub(super) state: Arc<EndpointState>,
     pub(super) check: EndpointCheck,
+    /// Identifies `check`, so that a late pass does not vouch for the check that has replaced it.
+    pub(super) fingerprint: u64,
     pub(super) control_cx: ControlContext,
     pub(super) rng: Prng,
     pub(super) cancel: CancellationToken,
@@ -122,7 +124,10 @@ impl Checker {
                 .health_checked(WorkerId::CONTROL, Label::from(result));
             cluster.record_check(index, result, began, unknown_since.unwrap_or(event_cx.now));
             match result {
-                CheckResult::Passed => cluster.is_alive(index, event_cx),
+                CheckResult::Passed => {
+                    cluster.state.diversion.record_pass(self.fingerprint);
+                    cluster.is_alive(index, event_cx);
+                }
                 CheckResult::Failed(CheckFailure::Refused) => {
                     let (last_response, now) = (&self.state.last_response, event_cx.now);
                     last_response.record(bellwether_core::AttemptOutcome::Failure(Origin::Local), now);

@@ -310,7 +310,8 @@ impl Supervisor {
                     }
                     OperatorCommand::Drain { answer } => drop(answer.send(())),
                     // Dropping the sender reports that the order is refused.
-                    OperatorCommand::Reload { .. } | OperatorCommand::Quit { now: false } | OperatorCommand::SetEndpoint { .. } => {}
+                    OperatorCommand::Reload { .. } | OperatorCommand::Quit { now: false } | OperatorCommand::SetEndpoint { .. }
+                    | OperatorCommand::ApplyZoneDrains { .. } => {}
                 },
             }
         }

@@ -19,8 +19,8 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 
 use super::supervisor::Supervisor;
-use bellwether_admin::AdminContext;
 use bellwether_admin::override_timers::{self, SavedOverride};
+use bellwether_admin::{AdminContext, SavedZoneDrain};
 use bellwether_cluster::health::reason;
 use bellwether_net::file;
 use bellwether_snapshot::StateStore;
@@ -40,6 +40,9 @@ pub(super) struct HandoverState {
     version: u32,
     memory: SavedState,
     overrides: Vec<SavedOverride>,
+    /// Left out while there are none, because earlier releases refuse a state that has it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    zone_drains: Vec<SavedZoneDrain>,
 }
 
 /// Reason why a state is not restored.
@@ -119,6 +122,7 @@ impl Supervisor {
             },
             memory,
             overrides: override_timers::save(&self.admin),
+            zone_drains: self.admin.kept.zone_drains.save(),
         };
         handover_state.write().unwrap_or_else(|error| {
             tracing::warn!("the learned state is not handed over: {error}");
@@ -186,11 +190,13 @@ impl HandoverState {
     /// Shortens the orders of operators by the time since the state was saved, and drops those that have expired.
     pub(super) fn age_by(&mut self, age: Duration) {
         self.overrides.retain_mut(|order| order.age_by(age));
+        self.zone_drains.retain_mut(|order| order.age_by(age));
     }
 
     /// Restores the orders of operators, when the process is otherwise ready.
     pub(super) fn go_on(self, admin: &Arc<AdminContext>) {
         override_timers::restore(admin, self.overrides);
+        admin.kept.zone_drains.restore(self.zone_drains);
     }
 }
 
@@ -292,6 +298,7 @@ mod tests {
             version: VERSION,
             memory: registry.save(now),
             overrides: Vec::new(),
+            zone_drains: Vec::new(),
         }
     }
 

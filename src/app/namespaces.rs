@@ -54,7 +54,8 @@ impl NamespaceTasks {
         let mesh = registry.mesh();
         let zone = std::env::var("BELLWETHER_ZONE")
             .ok()
-            .filter(|zone| !zone.is_empty());
+            .filter(|zone| !zone.is_empty())
+            .or_else(|| mesh.own_zone());
         for watch in shared_watches(plan) {
             if self.0.iter().any(|(running, _)| *running == watch) {
                 continue;

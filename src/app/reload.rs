@@ -462,10 +462,14 @@ impl Supervisor {
         let key =
             |cluster: &Cluster, endpoint: &Endpoint| (Arc::clone(&cluster.name), endpoint.address.clone());
         let mut wanted = Vec::new();
+        let mut fingerprints = HashMap::new();
         for plan in self.plan.probes.iter().filter(|plan| is_selected(&plan.cluster)) {
             let Some(cluster) = snapshot.cluster_named(&plan.cluster) else {
                 continue;
             };
+            let fingerprint = probe::fingerprint(cluster, &plan.settings);
+            cluster.state.diversion.configure_check(fingerprint);
+            fingerprints.insert(&cluster.name, fingerprint);
             for endpoint in &cluster.endpoints {
                 let check = probe::EndpointCheck::of(cluster, endpoint, &plan.settings);
                 wanted.push((key(cluster, endpoint), check));
@@ -487,6 +491,7 @@ impl Supervisor {
                         cluster: Arc::clone(&cluster.name),
                         state: Arc::clone(&endpoint.state),
                         check,
+                        fingerprint: fingerprints[&cluster.name],
                         control_cx: self.control_cx(),
                         rng: self.rng.split(),
                         cancel,

@@ -253,6 +253,9 @@ impl Supervisor {
                     self.send_status_line(&mut status_line);
                     let snapshot = self.cell.load();
                     self.tend_mesh(&snapshot);
+                    if self.admin.kept.zone_drains.expire() {
+                        self.apply_zone_drains();
+                    }
                     let is_sidecar = self.plan.profile == bellwether_config::Profile::Sidecar || self.plan.mesh.is_some();
                     self.admin.readiness.limit_patience(is_sidecar, self.admin.started.elapsed().unwrap_or_default());
                     let mut rng = self.rng.split();
@@ -333,8 +336,20 @@ impl Supervisor {
                 let done = self.set_endpoint(&cluster, &address, drained, reason);
                 answer.send(done).unwrap_or_else(drop);
             }
+            OperatorCommand::ApplyZoneDrains { answer } => {
+                self.apply_zone_drains();
+                answer.send(()).unwrap_or(());
+            }
         }
         None
+    }
+
+    fn apply_zone_drains(&self) {
+        let drained_zones = self.admin.kept.zone_drains.zones();
+        for cluster in &self.cell.load().clusters {
+            cluster.list(&drained_zones, self.event_cx());
+            self.count_endpoints(cluster);
+        }
     }
 
     fn set_endpoint(&self, cluster: &str, address: &str, drained: bool, reason: String) -> bool {
@@ -442,9 +457,10 @@ impl Supervisor {
         let told: HashSet<&str> = self.plan.discovery.iter().map(|task| &*task.cluster).collect();
         self.vitals.set_scoring(self.plan.has_self_health);
         self.plan.limit_windows(self.overload.windows());
+        let drained_zones = self.admin.kept.zone_drains.zones();
         for cluster in clusters {
             cluster.activate();
-            cluster.list(self.event_cx());
+            cluster.list(&drained_zones, self.event_cx());
             let (is_checked, is_told) = (checked.contains(&*cluster.name), told.contains(&*cluster.name));
             let shown = |shown: bool| if shown { IsShown::Yes } else { IsShown::No };
             cluster.metrics.show(shown(is_told), shown(is_checked));

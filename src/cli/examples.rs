@@ -62,6 +62,13 @@ Examples:
 `drain --wait` exits with 0 when nothing is running at the endpoint any more, with 6 if something is still running after --max, \
 with 5 if the proxy cannot be reached, and with 1 if the drain is refused or ends during the wait.";
 
+pub(crate) const ZONE: &str = "\
+Examples:
+  bellwether zone eu-west-1a drain --for 2h --wait   # wait until the zone can be shut down
+  bellwether zone eu-west-1a undrain                 # let the traffic return early
+
+`drain --wait` has the same exit codes as with `bellwether endpoint`.";
+
 pub(crate) const EXPLAIN: &str = "\
 Examples:
   bellwether explain GET https://shop.example/cart          # use the configuration file

@@ -25,6 +25,7 @@ mod stores;
 mod tap;
 mod transaction;
 mod wait;
+mod zone;
 
 use std::process::ExitCode;
 
@@ -79,6 +80,9 @@ enum Job {
     /// Drain an endpoint for maintenance, or simulate its failure in a drill
     #[command(after_help = examples::ENDPOINT)]
     Endpoint(orders::EndpointArgs),
+    /// Drain a zone in all clusters, for maintenance or because it is in trouble
+    #[command(after_help = examples::ZONE)]
+    Zone(zone::ZoneArgs),
     /// Show which route a request would take, and why earlier routes do not match
     #[command(after_help = examples::EXPLAIN)]
     Explain(explain::ExplainArgs),
@@ -150,6 +154,7 @@ pub fn main() -> ExitCode {
         Some(Job::Breaker(args)) => orders::breaker(&args),
         Some(Job::Cache(args)) => cache::run(&args),
         Some(Job::Endpoint(args)) => orders::endpoint(&args),
+        Some(Job::Zone(args)) => zone::run(&args),
         Some(Job::Capture(args)) => capture::run(&args),
         Some(Job::Explain(args)) => explain::run(&args),
         Some(Job::Leader(args)) => leader::run(&args),

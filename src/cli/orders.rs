@@ -13,9 +13,9 @@ use super::status::text;
 use bellwether_config::units::Scalar as _;
 
 /// Duration of a drain or a breaker override without `--for`.
-const DEFAULT_LENGTH: Duration = Duration::from_secs(600);
+pub(super) const DEFAULT_LENGTH: Duration = Duration::from_secs(600);
 /// Time limit for `--wait` without `--max`, the same as that of `bellwether drain`.
-const DEFAULT_WAIT: Duration = Duration::from_secs(60);
+pub(super) const DEFAULT_WAIT: Duration = Duration::from_secs(60);
 
 /// Opens or closes a circuit breaker.
 #[derive(Debug, Args)]
@@ -37,7 +37,7 @@ pub(crate) struct BreakerArgs {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum BreakerVerb {
-    /// Refuse all requests, or serve the route's fallback
+    /// Refuse all requests, or serve the route's fallback page; a fallback cluster gets nothing
     Open,
     /// Let requests pass again; with --for, keep the breaker closed even if they fail
     Close,
@@ -184,7 +184,7 @@ pub(crate) fn endpoint(args: &EndpointArgs) -> ExitCode {
     })
 }
 
-fn usage_error(mistake: &str) -> CommandFailure {
+pub(super) fn usage_error(mistake: &str) -> CommandFailure {
     CommandFailure {
         text: format!("error: {mistake}\n"),
         code: 2,
@@ -278,7 +278,7 @@ impl EndpointArgs {
     }
 }
 
-fn length(text: &str) -> Result<Duration, String> {
+pub(super) fn length(text: &str) -> Result<Duration, String> {
     let length = client::duration(text)?;
     match length.is_zero() || length > Duration::from_secs(86_400) {
         true => Err("an override lasts more than 0s and at most 24h".to_owned()),

@@ -15,17 +15,12 @@ use super::{Ask, Cluster, Endpoint};
 
 impl Endpoint {
     /// True if the endpoint is in rotation and accepts connections.
-    fn is_serving(&self) -> bool {
+    pub(super) fn is_serving(&self) -> bool {
         self.is_usable() && self.state.last_response.reachability() == Reachability::Accepts
     }
 }
 
 impl Cluster {
-    /// True if any endpoint is in rotation and accepts connections.
-    pub fn is_serving(&self) -> bool {
-        self.endpoints.iter().any(Endpoint::is_serving)
-    }
-
     /// True if an automatic rule has ejected the endpoint for its reads alone, and requests may go to it all the same.
     fn keeps_writes(&self, endpoint: &Endpoint) -> bool {
         let state = &endpoint.state;

@@ -33,7 +33,7 @@ use super::pool::EndpointConnections;
 use bellwether_consistency::group::writing_reads::ReplicaCredit;
 use bellwether_net::SocketAddress;
 use bellwether_net::drill::DrillSwitch;
-use bellwether_telemetry::EndpointMetrics;
+use bellwether_telemetry::{EndpointMetrics, Locality};
 
 /// A member of a cluster in one snapshot.
 #[derive(Debug)]
@@ -56,6 +56,8 @@ pub struct Endpoint {
     pub priority: u8,
     /// Failure domain.
     pub zone: Option<Arc<str>>,
+    /// Whether that is the zone of this proxy; `None` unless both are known.
+    pub locality: Option<Locality>,
     /// Results of recent attempts; `None` without outlier detection.
     pub stats: Option<Arc<EndpointStats>>,
     /// Circuit breakers, in the order of the cluster's plans.
@@ -349,6 +351,8 @@ pub mod reason {
     pub(crate) const LISTED: &str = "listed";
     /// Discovery lists the endpoint with the weight 0.
     pub(crate) const WEIGHT_ZERO: &str = "weight_zero";
+    /// The endpoint's zone is drained.
+    pub const ZONE_DRAINED: &str = "zone_drained";
     /// Discovery or the configuration no longer lists the endpoint.
     pub(crate) const NOT_LISTED: &str = "not_listed";
     /// An operator drained the endpoint.

@@ -246,12 +246,18 @@ impl Cluster {
         });
     }
 
-    /// States for every endpoint that discovery or the configuration lists it. To be called before the cluster serves.
-    pub fn list(&self, event_cx: EventContext<'_>) {
+    /// States for every endpoint that discovery or the configuration lists it, or that its zone is drained. `ordered` has the zones that
+    /// an operator has drained in all clusters. To be called before the cluster serves, and when those change.
+    pub fn list(&self, ordered: &[String], event_cx: EventContext<'_>) {
+        let drained = self.zones_to_drain(ordered);
         for (index, endpoint) in self.endpoints.iter().enumerate() {
-            let (opinion, reason) = match endpoint.weight {
-                0 => (Opinion::Draining, reason::WEIGHT_ZERO),
-                _ => (Opinion::Up, reason::LISTED),
+            let weight = || format!("weight {}", endpoint.weight);
+            let (opinion, reason, evidence) = match &endpoint.zone {
+                _ if endpoint.weight == 0 => (Opinion::Draining, reason::WEIGHT_ZERO, weight()),
+                Some(zone) if drained.contains(&&**zone) => {
+                    (Opinion::Draining, reason::ZONE_DRAINED, format!("zone {zone}"))
+                }
+                _ => (Opinion::Up, reason::LISTED, weight()),
             };
             if endpoint.weight > 0 {
                 self.shows_life(endpoint.state.arbiter.entered());
@@ -260,7 +266,7 @@ impl Cluster {
                 source: OpinionSource::Discovery,
                 opinion,
                 reason,
-                evidence: format!("weight {}", endpoint.weight),
+                evidence,
             };
             self.say(index, said, event_cx);
         }

@@ -10,6 +10,7 @@ mod backups;
 mod bulkhead;
 pub mod connect;
 mod dialogue;
+mod diversion;
 pub mod drill;
 pub mod endpoint;
 mod endpoint_breakers;
@@ -37,6 +38,7 @@ mod state;
 mod sticky;
 #[cfg(test)]
 mod testing;
+mod zones;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -285,6 +287,9 @@ impl Cluster {
         endpoint.state.load.begin(now);
         self.metrics.attempt_started(worker);
         endpoint.metrics.attempt_started(worker);
+        if let Some(locality) = endpoint.locality {
+            self.metrics.zone_attempt(worker, locality);
+        }
     }
 
     /// Picks the same endpoint once more, if it is still in service and has a place. The request may still hold a place
@@ -461,12 +466,13 @@ impl Cluster {
     }
 
     /// Number of available endpoints, and of all endpoints. Endpoints taken out on purpose (by an operator or by discovery) do
-    /// not count.
+    /// not count, nor do those in a drained zone.
     fn standing(&self) -> (usize, usize) {
         let counts = self
             .endpoints
             .iter()
-            .filter(|endpoint| endpoint.weight > 0 && !panic::is_taken_out(endpoint.state.availability()));
+            .filter(|endpoint| endpoint.weight > 0 && !panic::is_taken_out(endpoint.state.availability()))
+            .filter(|endpoint| !endpoint.is_in_drained_zone());
         counts.fold((0, 0), |(available, total), endpoint| {
             (available + usize::from(endpoint.is_usable()), total + 1)
         })
@@ -595,6 +601,10 @@ impl pick::Candidates for ClusterCandidates<'_> {
 
     fn is_sole(&self, index: usize) -> bool {
         self.ask.among.is_some_and(|among| among.len() == 1) && self.ask.admits(index)
+    }
+
+    fn is_lasting(&self) -> bool {
+        self.ask.request_class == RequestClass::Lasting
     }
 
     fn is_barred(&self, index: usize) -> bool {

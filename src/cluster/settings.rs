@@ -79,9 +79,12 @@ pub struct ClusterSettings {
     pub panic: Option<panic::PanicSettings>,
     /// Limit on retries as a share of the requests; `None` for no limit.
     pub retry_budget: Option<budget::BudgetSettings>,
-    /// Zone of this proxy, if it is known and zone-aware routing is on: requests stay in it as far as its endpoints can bear
-    /// them.
+    /// Zone of this proxy, if the configuration or the environment names it.
     pub zone: Option<Arc<str>>,
+    /// True if near endpoints are preferred.
+    pub is_zone_aware: bool,
+    /// Value of `drain_zones`.
+    pub drained_zones: Vec<String>,
     /// Parts of the request that hashing policies hash.
     pub hash_on: Vec<HashKey>,
     /// Multiple of its share of the load above which a key passes its endpoint over; `None` for no bound.

@@ -24,6 +24,7 @@ impl Cluster {
         let awaits_sweep = self.settings.outlier.is_some() && self.state.any_out.load(Ordering::Relaxed);
         let has_problem = self.endpoints.is_empty()
             || self.metrics.is_in_panic()
+            || self.refuses_zone_drain()
             || self.metrics.mirrors_lost() > 0
             || self.moved_to_http1().is_some();
         let is_settled =

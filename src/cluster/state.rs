@@ -7,6 +7,7 @@ use bellwether_core::Moment;
 use bellwether_core::adaptive::Adaptive;
 use bellwether_core::breaker::BreakerPair;
 use bellwether_core::budget::{self, Budget};
+use bellwether_core::diversion::Diversion;
 use bellwether_core::limit::{Places, Unseated};
 use bellwether_core::occupancy::Recommendations;
 use bellwether_core::outlier::OutlierDetector;
@@ -33,6 +34,8 @@ pub struct ClusterState {
     pub(super) outlier_detector: OutlierDetector,
     /// Panic state, entered when too few endpoints are available.
     pub(super) panic: Panic,
+    /// Evidence that failing health checks are right, so that a healthy fallback comes before panic mode.
+    pub diversion: Diversion,
     /// `f32` bits: the greatest multiple of its weight, above 1, that an endpoint has asked for; 0 if none has.
     pub(super) greatest: AtomicU32,
     /// Number of lines that ejections have written to the log lately.
@@ -57,6 +60,10 @@ pub struct ClusterState {
     pub breakers: BreakerPair,
     pub(super) budgets: VersionedState<Budget>,
     pub(super) group: OnceLock<Arc<Group>>,
+    /// How the near endpoints do, once the cluster has had both near and far ones.
+    pub(super) zones: OnceLock<Arc<bellwether_core::balance::ZoneComparison>>,
+    /// True while zones stay in use although they should be drained.
+    pub(super) refuses_zone_drain: AtomicBool,
 }
 
 impl ClusterState {

@@ -74,6 +74,8 @@ object! {
         delays_readiness: Sp<bool> = "true";
         /// How an endpoint is chosen for each request.
         load_balancing: Sp<LoadBalancing> = "peak_ewma" for tenants;
+        /// [Drains](zones.md#drain-a-zone) these zones: their endpoints get new requests only if no other can serve them.
+        drain_zones: Option<Sp<Many<String>>> = none for tenants;
         /// Turns on sticky sessions, which use a cookie to keep sending each client to the same endpoint.
         sticky: Sp<Option<Arc<Sticky>>> = "off" for tenants;
         /// The HTTP version for connections to endpoints. `auto` negotiates it by ALPN with `tls`, and otherwise uses HTTP/1.1, except that gRPC calls use HTTP/2 if the endpoint supports it.
@@ -90,7 +92,7 @@ object! {
         heartbeat: Option<Sp<Option<Arc<Heartbeat>>>> = none as "off; on with `leader`, unless that logs in at the endpoints";
         /// Watches the results of real requests, and temporarily ejects endpoints that do worse than the others.
         outlier_detection: Sp<Option<Arc<OutlierDetection>>> = "{}" as "on" for tenants;
-        /// Whether unhealthy endpoints are used as a last resort when too few healthy ones are left. Unless you set this explicitly, an endpoint that looks like a database standby gets no writes.
+        /// Whether unhealthy endpoints are used as a last resort when too few healthy ones are left. Unless you set this explicitly, a [healthy fallback cluster](resilience.md#a-healthy-fallback-comes-before-panic-mode) comes first, and an endpoint that looks like a database standby gets no writes.
         panic: Sp<Option<Panic>> = "{}" as "on, 0%" for tenants;
         /// The time over which a new or recovered endpoint ramps up to its full share of the traffic, starting at a tenth. Set it for a service that needs to warm up.
         slow_start: Sp<Option<Duration>> = "off" for tenants;
@@ -287,7 +289,7 @@ object! {
         hash_on: Option<Sp<Many<HashKey>>> = none for tenants;
         /// Bounds the load under `ring_hash` and `maglev`. While an endpoint has more than this percentage of the average load, its requests spill over to the next one.
         hash_balance_factor: Sp<Option<u32>> = "off" in (101, 10_000) for tenants;
-        /// Prefers endpoints in the proxy's own zone (`runtime.zone`) as long as they have enough capacity.
+        /// [Prefers endpoints](zones.md) in the proxy's own zone (`runtime.zone`), or those that Kubernetes' topology hints name, for as long as they do no worse than the others.
         zone_aware: Sp<bool> = "true" for tenants;
         /// In a cluster with a `leader`, the role that should serve reads for routes whose `consistency.read_from` is `any` or not set. With `replica`, a route without a consistency level reads at `eventual`, if all its clusters have this setting.
         prefer: Sp<Prefer> = "none" for tenants;

@@ -172,8 +172,12 @@ pub(super) fn complete_policy(policy: &mut Policy) {
 /// True if an open breaker has something better than an error to offer, or the operator has asked for this page by name.
 fn diverts(fallback: &Fallback) -> bool {
     let lists = |word| (fallback.when.iter()).any(|when| when.value == StatusOr::Word(word));
-    let is_error_page = (fallback.direct_response.as_ref())
-        .is_some_and(|page| !page.status.is_written() || page.status.value >= 400);
+    if fallback.cluster.is_some() && fallback.selects_only_page() {
+        return true;
+    }
+    let is_error_page = fallback.cluster.is_none()
+        && (fallback.direct_response.as_ref())
+            .is_some_and(|page| !page.status.is_written() || page.status.value >= 400);
     match is_error_page {
         true => fallback.when.is_written() && lists(FallbackWhen::BreakerOpen),
         false => lists(FallbackWhen::BreakerOpen) || lists(FallbackWhen::ProxyError),

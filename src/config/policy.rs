@@ -280,16 +280,28 @@ object! {
 }
 
 object! {
-    /// A [fallback](resilience.md#fallbacks) answers requests that the route's own cluster cannot serve, from a backup cluster or with a fixed response such as an [error page](edge.md#error-pages).
+    /// A [fallback](resilience.md#fallbacks) answers requests that the route's own cluster cannot serve, from a backup cluster, with a fixed response such as an [error page](edge.md#error-pages), or with both in that order.
     Fallback = "fallback" {
-        /// The [failures](resilience.md#fallbacks) that trigger the fallback. `proxy_error` covers the proxy's own 5xx errors, but no response from the service. Unless you set this explicitly, a write that a serving cluster fails or has no room for does not go to the backup `cluster`. You can also list statuses, such as `404` or `5xx`, to replace those responses with `direct_response` as an error page.
+        /// The [failures](resilience.md#fallbacks) that trigger the fallback. `proxy_error` covers the proxy's own 5xx errors, but no response from the service. Unless you set this explicitly, a write that a serving cluster fails or has no room for does not go to the backup `cluster`. You can also list statuses, such as `404` or `5xx`, to replace those responses with `direct_response` as an error page. If you list only statuses, `cluster` is used as by default.
         when: Sp<Many<StatusOr<FallbackWhen>>> = "[breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted]" as "breaker_open, no_endpoint, no_leader, overflow, upstream_timeout, retry_exhausted" for tenants;
         /// Which clients get the error page for a status in `when`. `browsers` means those whose `Accept` header names `text/html`.
         clients: Sp<PageClients> = "browsers";
-        /// The backup cluster that receives the request. Set either this or `direct_response`.
+        /// The backup cluster that receives the request, unless an operator holds the circuit breaker open. Set this, `direct_response` or both.
         cluster: Option<Sp<String>> = none;
-        /// A fixed response to send in place of the error.
+        /// A fixed response to send in place of the error. With `cluster`, it is for requests that cannot go there or that fail there too.
         direct_response: Option<Sp<Arc<DirectResponse>>> = none for tenants;
+    }
+}
+
+impl Fallback {
+    /// True if `when` lists only the statuses of the error page, and so says nothing about the use of `cluster`.
+    #[must_use]
+    pub fn selects_only_page(&self) -> bool {
+        self.direct_response.is_some()
+            && self
+                .when
+                .iter()
+                .all(|when| matches!(when.value, StatusOr::Status(_)))
     }
 }
 

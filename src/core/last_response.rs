@@ -83,16 +83,18 @@ impl LastResponse {
     }
 
     /// Records the outcome of a write. A 429 says nothing about the endpoint, whereas a 503 is a failure even with `Retry-After`.
-    pub fn record_write(&self, outcome: AttemptOutcome, kind: FailureStage) {
+    /// Returns whether the write has failed, if the outcome tells.
+    pub fn record_write(&self, outcome: AttemptOutcome, kind: FailureStage) -> Option<bool> {
         let has_failed = match outcome {
             AttemptOutcome::Success | AttemptOutcome::Slow => false,
             AttemptOutcome::Failure(_) => true,
             AttemptOutcome::Pushback(_) if kind == FailureStage::Gateway => true,
-            AttemptOutcome::Pushback(_) | AttemptOutcome::Ignored => return,
+            AttemptOutcome::Pushback(_) | AttemptOutcome::Ignored => return None,
         };
         if self.has_failed_write() != has_failed {
             self.has_failed_write.store(has_failed, Ordering::Relaxed);
         }
+        Some(has_failed)
     }
 
     /// True if the latest write has failed.

@@ -38,6 +38,7 @@ pub mod buckets;
 pub mod budget;
 pub mod bulkhead;
 pub mod deadline;
+pub mod diversion;
 pub mod egress;
 pub mod ejection;
 pub mod flow;

@@ -129,6 +129,11 @@ pub trait Candidates {
         false
     }
 
+    /// True if the request is a connection or a stream, which stays at its member for a long time.
+    fn is_lasting(&self) -> bool {
+        false
+    }
+
     /// True if a member that is out must not get this request even as a last resort ([`crate::standby`]).
     fn is_barred(&self, index: usize) -> bool {
         let _ = index;
@@ -619,6 +624,10 @@ impl<C: Candidates> Members for Serving<'_, C> {
 
     fn is_only_choice(&self, index: usize) -> bool {
         self.candidates.is_sole(index)
+    }
+
+    fn is_lasting(&self) -> bool {
+        self.candidates.is_lasting()
     }
 
     fn may_test(&self) -> bool {

@@ -30,7 +30,7 @@ pub enum Key {
     HeartbeatTimeout,
     /// `limits.queue_timeout`: a request waits for all of that time, even if it has a fallback.
     QueueTimeout,
-    /// `panic`: a standby gets writes too.
+    /// `panic`: a standby gets writes too, and a healthy fallback does not come first.
     Panic,
     /// `failure_when.status`: only these count, also with `Retry-After`.
     FailureStatus,

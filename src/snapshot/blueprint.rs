@@ -3,11 +3,10 @@
 //! Members change far more often than settings do. A new set of members costs one new cluster and one new list of
 //! clusters; listeners, routes and all other clusters are shared with the previous snapshot.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bellwether_core::Moment;
-use bellwether_core::balance::{BalancePolicy, Balancer, MemberSpec, ZoneSide};
+use bellwether_core::balance::{BalancePolicy, Balancer, Distance, MemberSpec};
 use http::HeaderValue;
 
 use super::Snapshot;
@@ -18,7 +17,8 @@ use bellwether_cluster::group::Leadership;
 use bellwether_cluster::{Cluster, ClusterSettings, Endpoint, EndpointState};
 use bellwether_net::tls::ClientTls;
 use bellwether_net::{Address, SocketAddress};
-use bellwether_remote::discovery::DiscoveredEndpoint;
+use bellwether_remote::discovery::{DiscoveredEndpoint, NEAR_LABEL};
+use bellwether_telemetry::Locality;
 
 /// All properties of a cluster except its members.
 #[derive(Debug, Clone)]
@@ -71,9 +71,11 @@ impl Blueprint {
         at_start: bool,
     ) -> Arc<Cluster> {
         let joined = if at_start { Moment::ZERO } else { now };
+        // A sidecar learns its zone from the controller, which is after its first configuration but before its first members.
+        let own_zone = (self.settings.zone.clone()).or_else(|| registry.mesh().own_zone().map(Arc::from));
         let endpoints: Box<[Endpoint]> = members
             .iter()
-            .map(|member| self.endpoint(member, registry, joined))
+            .map(|member| self.endpoint(member, own_zone.as_deref(), registry, joined))
             .collect();
         match running {
             Some(running)
@@ -95,21 +97,18 @@ impl Blueprint {
             })
             .collect();
         let seed = registry.seed(&self.name);
-        let balancer = match &self.settings.zone {
-            None => Balancer::new(self.policy, &specs, seed),
-            Some(own) => {
-                let place = |endpoint: &Endpoint| match &endpoint.zone {
-                    Some(zone) if zone == own => ZoneSide::Here,
-                    _ => ZoneSide::Elsewhere,
-                };
-                let places: Vec<ZoneSide> = endpoints.iter().map(place).collect();
-                let zones: BTreeSet<Option<&str>> = endpoints.iter().map(|e| e.zone.as_deref()).collect();
-                let count = u32::try_from(zones.len()).unwrap_or(u32::MAX);
-                Balancer::zoned(self.policy, &specs, &places, count, seed)
-            }
+        let state = registry.cluster(&self.name);
+        let balancer = match self.settings.is_zone_aware {
+            true => Balancer::zoned(
+                self.policy,
+                &specs,
+                &distances(&endpoints),
+                || state.zone_comparison(),
+                seed,
+            ),
+            false => Balancer::new(self.policy, &specs, seed),
         }
         .with_load_bound(self.settings.load_bound);
-        let state = registry.cluster(&self.name);
         let budget = self
             .settings
             .retry_budget
@@ -130,7 +129,13 @@ impl Blueprint {
         }
     }
 
-    fn endpoint(&self, member: &DiscoveredEndpoint, registry: &StateStore, joined: Moment) -> Endpoint {
+    fn endpoint(
+        &self,
+        member: &DiscoveredEndpoint,
+        own_zone: Option<&str>,
+        registry: &StateStore,
+        joined: Moment,
+    ) -> Endpoint {
         let label: Arc<str> = member.address.to_string().into();
         let (host, authority) = names(member, &label);
         let state = registry.endpoint(&self.name, &member.address, joined);
@@ -156,6 +161,12 @@ impl Blueprint {
             weight: member.weight,
             priority: member.priority,
             zone: member.zone.clone(),
+            locality: own_zone
+                .zip(member.zone.as_deref())
+                .map(|(own, zone)| match own == zone {
+                    true => Locality::SameZone,
+                    false => Locality::OtherZone,
+                }),
         }
     }
 }
@@ -191,6 +202,20 @@ impl Blueprint {
             metrics: registry.recorder().breaker(scope, route, &self.name),
         }
     }
+}
+
+/// The distance of each endpoint: by the hints of discovery if it gives any, and otherwise by zone.
+fn distances(endpoints: &[Endpoint]) -> Vec<Distance> {
+    let is_hinted = |endpoint: &Endpoint| endpoint.labels.contains_key(NEAR_LABEL);
+    let has_hints = endpoints.iter().any(is_hinted);
+    let distance = |endpoint: &Endpoint| {
+        let is_near = match has_hints {
+            true => is_hinted(endpoint),
+            false => endpoint.locality == Some(Locality::SameZone),
+        };
+        if is_near { Distance::Near } else { Distance::Far }
+    };
+    endpoints.iter().map(distance).collect()
 }
 
 /// Host name of an endpoint for TLS and `host`, and host and port as a field value.

@@ -12,7 +12,7 @@ use crate::compile::sharing::once;
 use crate::files::{self, BufferSpace, FileRules};
 use crate::shares::Share;
 use crate::unchanged::{Unchanged as _, compare};
-use crate::{Action, FallbackTo, Route, Target, allow};
+use crate::{Action, Route, Target, allow};
 use bellwether_config::check::empty_condition;
 use bellwether_config::cluster::Cluster;
 use bellwether_config::edge::{Compression, Cors, StatusOr};
@@ -161,8 +161,8 @@ fn fields(route: &Route) -> Vec<&RequestField> {
     let mut all: Vec<_> = route.request_headers.request_fields().collect();
     all.extend(route.response_headers.request_fields());
     all.extend(route.rewrite.iter().flat_map(|rewrite| rewrite.request_fields()));
-    if let Some(FallbackTo::Direct(page)) = route.fallback.as_ref().map(|fallback| &fallback.to) {
-        all.extend(page.request_fields());
+    if let Some(page) = route.fallback_page() {
+        all.extend(page.response.request_fields());
     }
     match &route.action {
         Action::Redirect(redirect) => all.extend(redirect.request_fields()),

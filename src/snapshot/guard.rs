@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::compile::CompileContext;
-use crate::{Action, ClusterId, Fallback, FallbackTo, RouteState, Snapshot, route};
+use crate::{Action, ClusterId, Fallback, RouteState, Snapshot, route};
 use bellwether_cluster::active_breaker::{ActiveBreaker, BreakerSpec};
 use bellwether_config::policy as written;
 use bellwether_config::postgres::ListenerPostgres;
@@ -36,7 +36,8 @@ impl Guards {
         }
     }
 
-    fn iter(&self) -> impl Iterator<Item = &ActiveBreaker> {
+    /// The breaker of writes, and that of reads if there is one.
+    pub fn iter(&self) -> impl Iterator<Item = &ActiveBreaker> {
         std::iter::once(&self.writes).chain(self.reads.as_deref())
     }
 }
@@ -236,7 +237,7 @@ pub(crate) fn of_route(
     let guards = |subject: BreakerSubject<'_>, breakers: &BreakerPair, has_leader: bool| {
         let now = cx.registry.now();
         let settings = cx.shared.breakers.share(breaker::BreakerSettings {
-            has_fallback: fallback.is_some_and(|fallback| matches!(fallback.to, FallbackTo::Cluster(_))),
+            has_fallback: fallback.is_some_and(|fallback| fallback.cluster.is_some()),
             ..settings(written)
         });
         let active_breaker = |operation, breaker| {
@@ -266,10 +267,7 @@ pub(crate) fn of_route(
         written::BreakerScope::Endpoint => Breakers::Endpoint(places()),
         written::BreakerScope::RouteEndpoint => Breakers::RouteEndpoint(places()),
         written::BreakerScope::Cluster => {
-            let last = fallback.and_then(|fallback| match &fallback.to {
-                FallbackTo::Cluster(id) => Some(id),
-                FallbackTo::Direct(_) => None,
-            });
+            let last = fallback.and_then(|fallback| Some(&fallback.cluster.as_ref()?.id));
             let all = targets.iter().chain(last).filter_map(|id| {
                 let name: Arc<str> = cx.cluster_name(*id)?.into();
                 let shared = cx.registry.cluster(&name);

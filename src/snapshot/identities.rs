@@ -10,7 +10,7 @@ use bellwether_config::Document;
 use bellwether_config::check::IdentityHeaders;
 use http::HeaderName;
 
-use crate::{ClusterId, FallbackTo, Route, Snapshot};
+use crate::{ClusterId, Route, Snapshot};
 
 /// A header that some route fills from a verified identity.
 #[derive(Debug)]
@@ -38,10 +38,7 @@ impl IdentityHeader {
             let endpoints = snapshot.cluster(id).map(|cluster| cluster.endpoints.iter());
             endpoints.into_iter().flatten().map(|endpoint| &endpoint.address)
         };
-        let fallback = route.fallback.as_deref().and_then(|fallback| match fallback.to {
-            FallbackTo::Cluster(id) => Some(id),
-            FallbackTo::Direct(_) => None,
-        });
+        let fallback = route.fallback_cluster().map(|fallback| fallback.id);
         let others = route.mirror.iter().map(|mirror| mirror.cluster).chain(fallback);
         let own = route.action.clusters().iter().copied().chain(others);
         let reached: HashSet<_> = own.flat_map(addresses).collect();

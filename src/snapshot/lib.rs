@@ -55,8 +55,8 @@ use std::sync::Arc;
 
 pub use overload::{DestinationStates, Overloaded};
 pub use route::{
-    Action, Copies, EXPIRED, Fallback, FallbackTo, Fault, HedgePlan, Mirror, Retry, RetryMethods, Route,
-    RouteSeat, RouteState, Target, WriteAck,
+    Action, Copies, EXPIRED, Fallback, FallbackCluster, FallbackPage, FallbackTriggers, Fault, HedgePlan,
+    Mirror, Retry, RetryMethods, Route, RouteSeat, RouteState, Target, WriteAck,
 };
 
 pub use bellwether_config::listener::{Direction, OnLeaderChange};

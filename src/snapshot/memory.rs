@@ -85,6 +85,9 @@ struct ClusterRecord {
     /// Standings of the servers, by address.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     servers: BTreeMap<Arc<str>, ServerRecord>,
+    /// Fingerprint of the health check that the cluster passed before its requests were diverted to a fallback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    passed_check: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -176,6 +179,7 @@ impl StateStore {
                     .flat_map(|group| group.standings())
                     .map(|(address, known)| (address, ServerRecord::of(known)))
                     .collect(),
+                passed_check: cluster.value.diversion.save(),
             };
             (Arc::clone(name), record)
         });
@@ -224,6 +228,9 @@ impl StateStore {
             let breakers = [&of_cluster.breaker, &of_cluster.breaker_of_reads];
             let breakers = breakers.map(|saved| saved.as_ref().map(&mut breaker));
             cluster.breakers.restore(breakers);
+            if let Some(passed) = of_cluster.passed_check {
+                cluster.diversion.restore(passed);
+            }
             if let Some(saved) = &of_cluster.budget {
                 cluster.restore_budget(Budget::restored(&saved.0, then));
             }

@@ -325,7 +325,7 @@ impl Listener {
         match self.route_at(snapshot, index) {
             Some(route) => {
                 matches!(route.action, Action::Forward(_))
-                    || route.falls_back_to_cluster()
+                    || route.fallback_cluster().is_some()
                     || route.files().is_some()
             }
             None => self.passes_unrouted(),

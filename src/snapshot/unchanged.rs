@@ -49,7 +49,7 @@ compare!(ActiveBreaker {
     unchanged: breaker, metrics;
 });
 compare!(Endpoint {
-    equal: address, label, host, authority, name, labels, weight, priority, zone;
+    equal: address, label, host, authority, name, labels, weight, priority, zone, locality;
     unchanged: stats, guards, state, metrics;
 });
 

@@ -458,6 +458,8 @@ pub struct ClusterMetrics {
     pub(crate) quiet_rounds: AtomicU8,
     pub(crate) leadership: Sharded<LeaderBlock>,
     pub(crate) health: Sharded<HealthBlock>,
+    /// Boxed, because many clusters have no zones.
+    pub(crate) zones: std::sync::OnceLock<Box<Sharded<crate::names::ZoneBlock>>>,
     /// Requests that clients gave up.
     pub unanswered: Unanswered,
     /// Mirrored requests that got no response, for the status.
@@ -519,6 +521,7 @@ impl ClusterMetrics {
             quiet_rounds: AtomicU8::new(0),
             leadership: Sharded::new(layout),
             health: Sharded::new(layout),
+            zones: std::sync::OnceLock::new(),
             endpoints: Default::default(),
             unanswered: Unanswered::default(),
             mirrors_lost: AtomicU64::new(0),

@@ -307,6 +307,14 @@ labels! {
         Received = "received",
     }
 
+    /// Zone of an endpoint in relation to that of the proxy, as label `locality`.
+    Locality {
+        /// In the proxy's own zone.
+        SameZone = "same_zone",
+        /// In another one.
+        OtherZone = "other_zone",
+    }
+
     /// State of an upstream connection.
     ConnectionState {
         /// Used by at least one request.
@@ -992,6 +1000,7 @@ mod tests {
         check::<ConnectionRejection>();
         check::<UpstreamFailure>();
         check::<Direction>();
+        check::<Locality>();
         check::<ConnectionState>();
         check::<ConnectResult>();
         check::<CloseReason>();

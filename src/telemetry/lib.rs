@@ -44,6 +44,7 @@ mod transactions;
 mod unanswered;
 mod vitals;
 mod zeros;
+mod zones;
 
 pub use access_formats::AccessKey;
 pub use access_line::AccessRecord;

@@ -533,6 +533,14 @@ register! {
         would_reject: Cell64,
     }
 
+    /// Cells of a cluster whose endpoints have zones.
+    struct ZoneBlock ["cluster"] {
+        zone_attempts = Counter "bellwether_zone_attempts_total" Count ["locality": Locality]
+            in Attempts "Attempts to send a request or open a connection, by whether the endpoint is in the proxy's zone. The series appear when both zones are known";
+        zone_bytes = Counter "bellwether_zone_bytes_total" Bytes ["locality": Locality, "direction": Direction]
+            in Attempts "Bytes of HTTP bodies and TCP connections, by whether the endpoint is in the proxy's zone. Bodies are counted when their request ends";
+    }
+
     /// Cells about the health and the discovery of endpoints, which can change without a request.
     struct HealthBlock ["cluster"] {} and {
         ejections: by!(Detector, EjectionResult),

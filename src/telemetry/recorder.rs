@@ -603,6 +603,7 @@ mod tests {
         let range = bellwether_core::adaptive::Range { min: 1, max: 9 };
         cluster.show_concurrency(Some(adaptive.readings(range)));
         cluster.overload.count_shed();
+        cluster.zone_attempt(W0, crate::Locality::SameZone);
         route.show_consistency(Some(crate::ConsistencyLabel::Leader));
         cluster.show_leader(Some(crate::LeaderSeen {
             leader: Some("10.0.0.1:80".into()),

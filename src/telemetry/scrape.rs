@@ -122,6 +122,9 @@ impl Scrape {
             }
         }
         cluster.cells.export(self, &[name]);
+        if let Some(zones) = cluster.zones.get() {
+            zones.export(self, &[name]);
+        }
     }
 
     /// Writes the series of a cluster that can change without a request.

@@ -20,6 +20,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = ["getting-started", "web-application", "failures", "access", "production", "monitoring", "troubleshooting", "load-testing"]
+PAGES += ["blue-green", "zones"]
 ISOLATED = ["unshare", "--map-root-user", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
 # What differs from run to run: timestamps, request IDs, and durations and rates.
 VARYING = re.compile(r"…|\d{4}-\d\d-\d\dT[\d:.]+Z|\b[0-9A-Z]{26}\b|\b\d[\d.]* ?(?:ms|s|%|requests?/s)(?!\w)")

@@ -19,6 +19,7 @@ from drills_stores import nats, redis_cluster, sentinel
 from drills_switchover import shared_epoch, switchover
 from drills_traffic import addresses, unmeshed
 from drills_view import likely_cause, view_figures, view_rights
+from drills_zones import zones
 from shop import Workloads
 
 QUICK = [admission, identity, bad_file, bad_policy, canary, peers, gateway]
@@ -55,6 +56,7 @@ LONG = [
     cni,
     node_restart,
     spread,
+    zones,
     controllers_away,
     upgrade,
     chart_values,

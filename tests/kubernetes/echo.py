@@ -1,6 +1,7 @@
 """An application for pods, which answers with what it has seen. It knows nothing about the mesh.
 
-    serve [grpc]        HTTP on 8080, where /slow takes 3 s, /status/CODE gets that status and /flaky?KEY gets 500 twice;
+    serve [grpc]        HTTP on 8080, where /slow takes 3 s, /status/CODE gets that status, /flaky?KEY gets 500 twice,
+                        and /flaky-at/POD gets 500 every third time from that pod;
                         the caller's address on 9090; the pod's name by gRPC on 7070
     grpc TARGET COUNT   prints the answers to that many calls; with `fail` after it, the errors that they ask for
 """
@@ -34,7 +35,11 @@ class Http(BaseHTTPRequestHandler):
         body = json.dumps({"backend": socket.gethostname(), "path": self.path, "headers": headers}).encode()
         CALLS[self.path] += 1
         status = int(self.path.removeprefix("/status/")) if self.path.startswith("/status/") else 200
-        self.send_response_only(500 if self.path.startswith("/flaky") and CALLS[self.path] <= 2 else status)
+        if self.path.startswith("/flaky-at/"):
+            fails = self.path == f"/flaky-at/{socket.gethostname()}" and CALLS[self.path] % 3 == 0
+        else:
+            fails = self.path.startswith("/flaky") and CALLS[self.path] <= 2
+        self.send_response_only(500 if fails else status)
         self.send_header("x-echo", "1")
         self.send_header("content-length", str(len(body)))
         self.end_headers()

@@ -6,7 +6,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bellwether_snapshot::{ClusterId, FallbackTo, Route, Snapshot};
+use bellwether_snapshot::{ClusterId, Route, Snapshot};
 use bellwether_telemetry::HandleActivity;
 
 /// The groups of one snapshot. Members are numbered with the clusters first, and a group has the number of its first member.
@@ -100,10 +100,7 @@ fn activity(snapshot: &Snapshot, member: usize) -> HandleActivity<'_> {
 
 /// Every cluster to which a route can send a request or a copy of it.
 fn clusters_of(route: &Route) -> impl Iterator<Item = ClusterId> {
-    let fallback = route.fallback.as_ref().and_then(|fallback| match &fallback.to {
-        FallbackTo::Cluster(id) => Some(*id),
-        FallbackTo::Direct(_) => None,
-    });
+    let fallback = route.fallback_cluster().map(|fallback| fallback.id);
     let mirrors = route.mirror.iter().map(|mirror| mirror.cluster);
     route
         .action

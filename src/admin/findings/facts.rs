@@ -5,6 +5,7 @@ use std::time::Duration;
 use super::silence::Hang;
 use bellwether_consistency::group::GroupPhase;
 use bellwether_core::breaker::BreakerReport;
+use bellwether_core::diversion::DiversionGrounds;
 use bellwether_core::moment::Moment;
 use bellwether_core::status::{FailureCounts, PRESENT};
 
@@ -79,8 +80,10 @@ pub(crate) struct ClusterFacts {
     pub(crate) endpoints: usize,
     /// Endpoints among them that are out of service, or fail all attempts.
     pub(crate) troubled: Vec<EndpointFacts>,
-    /// True if a TCP listener or a route without a fallback depends on the cluster.
+    /// True if a TCP listener or a route without a working fallback depends on the cluster.
     pub(crate) is_needed: bool,
+    /// Where the requests of its routes go.
+    pub(crate) traffic: ClusterTraffic,
     /// True if the latest attempts at some endpoint have succeeded, or only a doubtful health check says that they would not.
     pub(crate) succeeds: bool,
     /// Requests of all its routes in the last ten seconds.
@@ -95,6 +98,20 @@ pub(crate) struct ClusterFacts {
     pub(crate) is_in_panic: bool,
     /// Leadership, unless a leader takes writes.
     pub(crate) leader: Option<LeaderFacts>,
+}
+
+/// Where the requests go that routes have for a cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum ClusterTraffic {
+    /// To the cluster itself.
+    #[default]
+    Direct,
+    /// There are none, because its weight is 0 wherever it is named.
+    Idle,
+    /// Some routes send them to these fallback clusters.
+    PartlyDiverted { to: String },
+    /// All routes do.
+    Diverted { to: String, grounds: DiversionGrounds },
 }
 
 /// State of an endpoint that is out of service, or fails all attempts.

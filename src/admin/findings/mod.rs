@@ -28,6 +28,7 @@ mod silence;
 #[cfg(test)]
 mod tests;
 mod writing_reads;
+pub(crate) mod zone;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,7 +37,9 @@ use bellwether_core::status::{Finding, Impact, words};
 pub use acme::DueCertificate;
 pub(crate) use called::{CalledFacts, judge_called};
 pub(crate) use drill::{drill_finding, mark_drilled};
-pub(crate) use facts::{BreakerFacts, ClusterFacts, EndpointFacts, LeaderFacts, RouteFacts, TroubleKind};
+pub(crate) use facts::{
+    BreakerFacts, ClusterFacts, ClusterTraffic, EndpointFacts, LeaderFacts, RouteFacts, TroubleKind,
+};
 pub(crate) use hidden_caller::hidden_caller;
 pub use http3::Http3Notice;
 pub(crate) use journal::{JournalLine, OpenProblem, ProblemJournal};
@@ -84,7 +87,17 @@ pub(crate) fn judge(facts: &StatusFacts) -> Vec<Finding> {
         let routes = by_cluster.remove(&*cluster.name).unwrap_or_default();
         // Each of these explains the ones after it.
         let causes = [
-            leader::judge(cluster, &routes),
+            match cluster.traffic {
+                ClusterTraffic::Direct | ClusterTraffic::PartlyDiverted { .. } => {
+                    leader::judge(cluster, &routes)
+                }
+                // No write waits for a leader of this cluster.
+                ClusterTraffic::Idle => leader::judge(cluster, &routes).map(|finding| Finding {
+                    impact: finding.impact.max(Impact::Covered),
+                    ..finding
+                }),
+                ClusterTraffic::Diverted { .. } => None,
+            },
             service::judge(cluster, &routes),
             service::endpoints_out(cluster),
         ];

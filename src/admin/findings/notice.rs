@@ -121,6 +121,12 @@ pub enum Notice {
         reason: String,
         until: Moment,
     },
+    /// An operator has drained a zone.
+    ZoneDrained {
+        zone: String,
+        reason: String,
+        until: Moment,
+    },
 }
 
 impl Notice {
@@ -196,6 +202,7 @@ impl Notice {
                 reason,
                 until,
             } => order(drained(cluster, address), reason, *until),
+            Self::ZoneDrained { zone, reason, until } => order(super::zone::drained(zone), reason, *until),
         })
     }
 }

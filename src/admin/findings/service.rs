@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use super::facts::{BreakerFacts, ClusterFacts, EndpointFacts, RouteFacts, TroubleKind};
+use super::facts::{BreakerFacts, ClusterFacts, ClusterTraffic, EndpointFacts, RouteFacts, TroubleKind};
 use super::silence;
 use bellwether_core::breaker::BreakerState;
+use bellwether_core::diversion::DiversionGrounds;
 use bellwether_core::reason::{Reason, TerminatedBy};
 use bellwether_core::status::words::{counted, listed, span};
 use bellwether_core::status::{FailureCounts, FailureKind, Finding, Impact, Loss};
@@ -34,7 +35,8 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
         found => (found, None),
     };
     // What happens now comes before what may still be so.
-    let mut finding = breaker
+    let mut finding = diverted(cluster, routes)
+        .or(breaker)
         .or_else(|| silence::judge(cluster, routes))
         .or(down)
         .or_else(|| {
@@ -44,6 +46,12 @@ pub(super) fn judge(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Fi
         .or_else(|| queued(cluster))
         .or(unconfirmed)
         .or(idle_breaker)?;
+    if let ClusterTraffic::PartlyDiverted { to } = &cluster.traffic {
+        finding.does = format!(
+            "{} Routes with the fallback cluster {to} send their requests there.",
+            finding.does
+        );
+    }
     if let Some(breaker) = routes.iter().find_map(|route| route.observing_breaker.as_ref()) {
         finding.does = format!(
             "{} Circuit breaker {breaker} is open, but rejects nothing without `circuit_breaker: {{ mode: enforce }}`.",
@@ -69,6 +77,31 @@ pub(super) fn with_damage(finding: Finding, id: String, routes: &[&RouteFacts]) 
             .sum(),
         ..finding
     }
+}
+
+/// Problem of a cluster whose requests all go to a fallback cluster.
+fn diverted(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
+    let ClusterTraffic::Diverted { to, grounds } = &cluster.traffic else {
+        return None;
+    };
+    let name = &*cluster.name;
+    let impact = Impact::refusing_if(routes.iter().any(|route| route.fails()));
+    let finding = Finding::new("down", name, impact, format!("{name} is down"));
+    let does = format!(
+        "Sends its reads and writes to the fallback cluster {to} until an endpoint passes its health check."
+    );
+    Some(match grounds {
+        DiversionGrounds::PassedBefore => finding.why(troubles(cluster)).does(does).you(format!(
+            "Check that {name} is running, and look at its log. Traffic returns automatically once it recovers, \
+             but the proxy does not copy back what was written to {to}."
+        )),
+        DiversionGrounds::FailedWrites => finding
+            .why(format!("{} Its writes have been failing too.", troubles(cluster)))
+            .does(format!("{does} Also tries an occasional write there, in case the check is wrong."))
+            .you(format!(
+                "Look at the log of {name}. The proxy has never seen it pass this check, so verify the `health_check` settings too."
+            )),
+    })
 }
 
 fn breaker_open(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
@@ -159,7 +192,9 @@ fn down(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
                     or by service discovery."),
         );
     }
-    if cluster.troubled.len() < cluster.endpoints || cluster.succeeds {
+    // The successes of an idle cluster are from before its weight became 0.
+    let is_idle = cluster.traffic == ClusterTraffic::Idle;
+    if cluster.troubled.len() < cluster.endpoints || (cluster.succeeds && !is_idle) {
         return None;
     }
     if cluster.troubled.iter().any(|endpoint| endpoint.is_unconfirmed) && !has_failures {
@@ -191,6 +226,14 @@ fn down(cluster: &ClusterFacts, routes: &[&RouteFacts]) -> Option<Finding> {
         ),
         false => Finding::new("down", name, impact, format!("{name} is down")),
     };
+    if is_idle {
+        return Some(
+            finding
+                .why(troubles(cluster))
+                .does("Sends no share of the traffic to this cluster, because its weight is 0.")
+                .you("Start it before you give it a weight again, or remove it from the configuration."),
+        );
+    }
     let does = "Keeps probing the endpoints, and sends traffic to the first one that recovers.";
     Some(finding.why(troubles(cluster)).does(does).you(advice(cluster)))
 }

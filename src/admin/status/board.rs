@@ -51,6 +51,8 @@ pub(super) struct BoardState {
     /// Members of clusters with a leader, by the IDs of their endpoints.
     pub(super) members: BTreeMap<u64, MemberWatch>,
     pub(super) hangs: Hangs,
+    /// The clusters whose panic mode would not simply serve requests that are otherwise refused.
+    pub(super) panic_reach: BTreeMap<Arc<str>, PanicReach>,
     pub(super) called: super::called::CalledWatches,
     /// Recent values of the counters of dropped things.
     pub(super) dropped: BTreeMap<Dropped, Tally>,
@@ -58,6 +60,15 @@ pub(super) struct BoardState {
     pub(super) awaited: BTreeMap<String, Moment>,
     /// Overview of this second, once a client has asked for it.
     pub(super) overview: Option<Arc<serde_json::Value>>,
+}
+
+/// The requests to which a cluster's panic mode applies.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum PanicReach {
+    /// None, because the cluster has a weight of 0 or its requests are diverted.
+    Nobody,
+    /// Among others, those that a fallback cluster would take.
+    RoutesWithFallback,
 }
 
 /// A time in which a problem had one impact.

@@ -1,20 +1,22 @@
 //! Facts about clusters, their endpoints and their leaders.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use crate::findings::{ClusterFacts, EndpointFacts, Hang, LeaderFacts, TroubleKind};
+use crate::findings::{ClusterFacts, ClusterTraffic, EndpointFacts, Hang, LeaderFacts, TroubleKind};
 use bellwether_consistency::group::{
     GroupPhase, LeaderRouting, MemberStatus, Need, Operation, ReadPolicy, RouteTo, RoutingInput,
 };
 use bellwether_core::Moment;
 use bellwether_core::arbiter::{Ground, Opinion, OpinionSource};
 use bellwether_core::breaker::BreakerState;
+use bellwether_core::diversion::DiversionGrounds;
 use bellwether_core::status::{
     EndpointAttempts, Finding, PRESENT, endpoints_disagree, endpoints_fail, suspect_lost_data,
 };
 
-use super::board::{BoardState, EndpointTrouble};
+use super::board::{BoardState, EndpointTrouble, PanicReach};
 use crate::agenda::Agenda;
 use crate::leaders;
 use bellwether_cluster::group::Leadership;
@@ -40,7 +42,15 @@ const RECENT: Duration = Duration::from_secs(PRESENT as u64);
     reason = "facts that are true or not on their own"
 )]
 pub(super) struct ClusterUsage {
+    /// True if a route or a TCP listener names the cluster, with whatever weight.
+    pub(super) is_listed: bool,
+    /// True if one of them really sends to it.
+    pub(super) is_reached: bool,
     pub(super) is_needed: bool,
+    /// True if a route that sends to it would use a fallback cluster if it had no endpoint.
+    pub(super) has_fallback_cluster: bool,
+    /// The fallback clusters that get its requests now.
+    pub(super) diverted_to: BTreeSet<Arc<str>>,
     pub(super) has_failing_route: bool,
     pub(super) has_open_breaker: bool,
     pub(super) usable: usize,
@@ -50,6 +60,35 @@ pub(super) struct ClusterUsage {
     pub(super) failures_in_row: u32,
     attempts: u64,
     has_late_heartbeat: bool,
+}
+
+impl ClusterUsage {
+    /// True if the cluster has an endpoint in rotation, or serves requests in panic mode.
+    pub(super) const fn may_serve(&self) -> bool {
+        self.usable > 0 || self.attempts > self.failed
+    }
+
+    /// True if everything that names the cluster sends its requests elsewhere.
+    const fn is_bypassed(&self) -> bool {
+        self.is_listed && !self.is_reached
+    }
+
+    fn traffic(&self, cluster: &Cluster) -> ClusterTraffic {
+        let to = Vec::from_iter(self.diverted_to.iter().map(|name| &**name)).join(" or ");
+        match (self.is_bypassed(), self.diverted_to.is_empty()) {
+            (false, true) => ClusterTraffic::Direct,
+            (false, false) => ClusterTraffic::PartlyDiverted { to },
+            (true, true) => ClusterTraffic::Idle,
+            (true, false) => ClusterTraffic::Diverted {
+                to,
+                grounds: cluster
+                    .state
+                    .diversion
+                    .grounds()
+                    .unwrap_or(DiversionGrounds::PassedBefore),
+            },
+        }
+    }
 }
 
 /// Usage by the index of the cluster.
@@ -78,8 +117,18 @@ pub(super) fn sample(agenda: &Agenda) -> Usages {
 pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) -> Vec<ClusterFacts> {
     let (known, now) = (std::mem::take(&mut state.troubles), state.now);
     let mut all = Vec::new();
+    state.panic_reach.clear();
     for (index, usage) in usage {
         let cluster = &agenda.snapshot().clusters[*index];
+        if usage.is_bypassed() {
+            state
+                .panic_reach
+                .insert(Arc::clone(&cluster.name), PanicReach::Nobody);
+        } else if usage.has_fallback_cluster {
+            state
+                .panic_reach
+                .insert(Arc::clone(&cluster.name), PanicReach::RoutesWithFallback);
+        }
         let (leader, queued) = (leader(cluster, now), cluster.state.gate().waiting());
         let is_whole = usage.usable == cluster.endpoints.len().max(1) && usage.failures_in_row < FAILING;
         let is_silent = usage.has_late_heartbeat || state.hangs.affect(cluster);
@@ -90,6 +139,7 @@ pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) ->
         let mut facts = ClusterFacts {
             name: cluster.name.to_string(),
             is_needed: usage.is_needed,
+            traffic: usage.traffic(cluster),
             requests: usage.requests,
             queued,
             hang: state.hangs.of_cluster(cluster),
@@ -97,6 +147,13 @@ pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) ->
             leader,
             ..ClusterFacts::default()
         };
+        // A drained zone is the last resort, and the service is not down while it serves.
+        facts.succeeds = cluster.endpoints.iter().any(|endpoint| {
+            endpoint.is_in_drained_zone()
+                && endpoint.state.last_response.answered_within(RECENT, now)
+                && endpoint.metrics.recent.counts().successes_in_row > 0
+                && cluster.metrics.is_in_panic()
+        });
         let mut working = BTreeSet::new();
         let listed = || cluster.endpoints.iter().filter(|endpoint| !is_drained(endpoint));
         for endpoint in listed() {

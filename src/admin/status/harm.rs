@@ -8,11 +8,7 @@ use crate::agenda::Agenda;
 
 pub(super) fn findings(agenda: &Agenda, hangs: &Hangs, now: Moment) -> impl Iterator<Item = Finding> {
     let of_routes = agenda.routes().flat_map(move |route| {
-        let cluster = route
-            .action
-            .clusters()
-            .first()
-            .and_then(|id| agenda.snapshot().cluster(*id));
+        let cluster = (route.action.clusters_in_use().next()).and_then(|id| agenda.snapshot().cluster(id));
         (route.state.harm()).findings(&route.name, cluster.map(|cluster| &*cluster.name), now)
     });
     let of_clusters = agenda.clusters().filter_map(move |cluster| {

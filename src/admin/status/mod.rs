@@ -3,6 +3,7 @@
 //! Once a second the `monitor` gathers facts, lets [`crate::findings`] judge them, and leaves the result on the
 //! `board`. The `overview` is built from that only when a client asks for it.
 
+mod blame;
 pub(super) mod board;
 mod called;
 mod clusters;
@@ -21,3 +22,4 @@ mod shares;
 mod sources;
 pub(super) mod stream;
 pub(crate) mod traffic;
+mod zones;

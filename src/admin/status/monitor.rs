@@ -73,6 +73,7 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     let mut findings = sources::beside(judge(&facts), &agenda, now);
     findings.extend(clusters::disagreements(&agenda, now));
     clusters::add_failing_endpoints(&mut findings, &agenda, now);
+    super::zones::add_to(&mut findings, &agenda, state);
     clusters::advise_on_stores(&mut findings, &agenda, now);
     findings.extend(members::findings(&agenda, state));
     findings.extend(routes::untrusted_proxies(&agenda, now));

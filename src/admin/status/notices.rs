@@ -36,6 +36,14 @@ pub(super) fn gather(context: &AdminContext, agenda: &Agenda, state: &mut BoardS
     }
     of_copies(snapshot, state, &mut notices);
     of_dropped(context, agenda, state, &mut notices);
+    for (zone, shown) in context.kept.zone_drains.all() {
+        let until = state.moment(shown.until);
+        notices.push(Notice::ZoneDrained {
+            zone,
+            reason: shown.reason,
+            until,
+        });
+    }
     let overrides = context.kept.overrides.entries.lock();
     notices.extend(
         overrides

@@ -227,7 +227,7 @@ impl OverviewBuilder<'_> {
     }
 
     fn protections(&self, routes: &[&Route], clusters: &[&Cluster]) -> Value {
-        let acting = super::protections::gather(self.context, self.snapshot, routes, clusters);
+        let acting = super::protections::gather(self.context, self.state, self.snapshot, routes, clusters);
         map(acting.into_iter().take(LISTED).map(|acting| {
             let Acting { subject, protection, off } = acting;
             let kind = protection.name();

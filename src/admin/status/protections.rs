@@ -5,18 +5,21 @@ use std::sync::Arc;
 
 use crate::findings::{Notice, Protection};
 use bellwether_core::arbiter::OpinionSource;
+use bellwether_core::balance::Distance;
 use bellwether_core::breaker::BreakerState;
 use bellwether_core::shed::OverloadLevel;
 use bellwether_core::slow_start::SlowStart;
 use bellwether_core::{Moment, Reason};
 
+use super::board::{BoardState, PanicReach};
 use crate::context::AdminContext;
 use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_cluster::{Cluster, Endpoint};
 use bellwether_snapshot::{Route, Snapshot};
 
-/// Percentage of attempts in other zones that is worth a line. A few always go there, as samples or retries.
-const SPILL: u64 = 5;
+/// Percentage and number of attempts in other zones that are worth a line. A few always go there, as samples or retries.
+const SPILL: u64 = 10;
+const LEAST_SPILLED: u64 = 5;
 
 /// A protection that acts for a route, a cluster or the process.
 pub(super) struct Acting {
@@ -38,6 +41,7 @@ impl Acting {
 
 pub(super) fn gather(
     context: &AdminContext,
+    state: &BoardState,
     snapshot: &Snapshot,
     routes: &[&Route],
     clusters: &[&Cluster],
@@ -58,7 +62,7 @@ pub(super) fn gather(
         all.extend(of_route(route, snapshot));
     }
     for cluster in clusters {
-        all.extend(of_cluster(cluster, now).map(|found| Acting::new(&cluster.name, found)));
+        all.extend(of_cluster(cluster, state, now).map(|found| Acting::new(&cluster.name, found)));
     }
     all
 }
@@ -132,7 +136,7 @@ fn limits_off(cluster: &Cluster) -> impl Iterator<Item = &'static str> {
     .flatten()
 }
 
-fn of_cluster(cluster: &Cluster, now: Moment) -> impl Iterator<Item = Protection> {
+fn of_cluster(cluster: &Cluster, state: &BoardState, now: Moment) -> impl Iterator<Item = Protection> {
     let ejected = cluster
         .endpoints
         .iter()
@@ -145,11 +149,15 @@ fn of_cluster(cluster: &Cluster, now: Moment) -> impl Iterator<Item = Protection
             .is_some_and(|panic| panic.asks_all());
     [
         positive(ejected.count() as u64).map(Protection::Ejection),
-        panics.then_some(Protection::Panic),
+        match state.panic_reach.get(&cluster.name) {
+            Some(PanicReach::Nobody) => None,
+            Some(PanicReach::RoutesWithFallback) => panics.then_some(Protection::PanicBeforeFallback),
+            None => panics.then_some(Protection::Panic),
+        },
         positive(cluster.state.awaiting_return().into()).map(Protection::RestartWait),
         slow_start(cluster, now),
         (cluster.overload_report(now)).map(|_| Protection::ServiceOverload),
-        zone_spill(cluster),
+        zone_spill(cluster, now),
     ]
     .into_iter()
     .flatten()
@@ -167,21 +175,22 @@ fn slow_start(cluster: &Cluster, now: Moment) -> Option<Protection> {
     positive(factors.filter(|factor| *factor < greatest).count() as u64).map(Protection::SlowStart)
 }
 
-fn zone_spill(cluster: &Cluster) -> Option<Protection> {
-    let own = cluster
-        .settings
-        .zone
-        .as_ref()
-        .filter(|_| !cluster.balancer.policy().is_hashing())?;
+fn zone_spill(cluster: &Cluster, now: Moment) -> Option<Protection> {
+    let at = |distance| {
+        let all = cluster.endpoints.iter().enumerate();
+        all.filter(move |(index, _)| cluster.balancer.distance(*index) == Some(distance))
+            .map(|(_, endpoint)| endpoint)
+    };
+    // A drain has a line of its own.
+    if at(Distance::Near).all(Endpoint::is_in_drained_zone) {
+        return None;
+    }
     let attempts = |endpoint: &Endpoint| u64::from(endpoint.metrics.recent.counts().requests);
-    let all: u64 = cluster.endpoints.iter().map(attempts).sum();
-    let local = cluster
-        .endpoints
-        .iter()
-        .filter(|endpoint| endpoint.zone.as_ref() == Some(own));
-    let stayed = local.map(attempts).reduce(|sum, more| sum + more)?;
-    let percent = (all.saturating_sub(stayed) * 100).checked_div(all)?;
-    (percent >= SPILL).then_some(Protection::ZoneSpill(percent))
+    let [stayed, spilled] =
+        [Distance::Near, Distance::Far].map(|distance| at(distance).map(attempts).sum::<u64>());
+    let percent = (spilled * 100).checked_div(stayed + spilled)?;
+    (percent >= SPILL && spilled >= LEAST_SPILLED)
+        .then(|| Protection::ZoneSpill(percent, cluster.balancer.zone_doubt(now)))
 }
 
 fn positive(count: u64) -> Option<u64> {

@@ -8,11 +8,12 @@ use bellwether_core::breaker::BreakerState;
 use bellwether_core::status::Finding;
 use bellwether_core::{Moment, Reason};
 
+use super::blame::{blamed, cluster_behind};
 use super::board::{BoardState, StatusBoard};
-use super::clusters::Usages;
+use super::clusters::{ClusterUsage, Usages};
 use crate::agenda::Agenda;
 use bellwether_cluster::active_breaker::ActiveBreaker;
-use bellwether_snapshot::{Action, Breakers, Fallback, FallbackTo, Route, Snapshot};
+use bellwether_snapshot::{Action, FallbackPage, FallbackTriggers, Route, Snapshot};
 use bellwether_telemetry::{RecentCounts, TrafficSum, TrafficWindow};
 
 /// Samples the routes on the agenda, adds the facts of those with trouble, and returns the traffic since the previous call.
@@ -36,25 +37,21 @@ pub(super) fn gather(
             facts.notices.push(rejected_by(route, counts));
         }
         let is_in_use = counts.requests > 0 || !uncalled.contains(&*route.name);
-        // Only its failed requests show whether a route with a cache needs its cluster.
-        let may_be_cached = counts.requests > 0 && route.cache().is_some();
-        for id in route.action.clusters() {
-            if let Some(usage) = usage.get_mut(&(id.0 as usize)) {
-                usage.is_needed |= is_in_use && cover(route).is_none() && !may_be_cached;
-                usage.requests += u64::from(counts.requests);
-            }
-        }
+        let is_diverted = add_usage(snapshot, route, counts, is_in_use, usage);
+        let culprit = route.state.culprits.sample();
         let mut open = None;
         for breaker in route
             .breakers
             .iter()
             .filter(|active| active.breaker.state() != BreakerState::Closed)
         {
-            shut.entry(&breaker.name)
-                .or_insert((breaker, Vec::new()))
-                .1
-                .push(route);
-            open = open.or(opening(breaker, route, state).map(|facts| (breaker, facts)));
+            let (_, routes) = shut.entry(&breaker.name).or_insert((breaker, Vec::new()));
+            let opened = opening(breaker, route, state);
+            // A breaker that no request meets stays open for ever, and explains nothing.
+            if !is_diverted && !guards_idle_cluster(route, breaker) {
+                routes.push(route);
+                open = open.or(opened.map(|facts| (breaker, facts)));
+            }
         }
         // An error as the direct response of a route is intended.
         if open.is_none()
@@ -63,7 +60,7 @@ pub(super) fn gather(
             continue;
         }
         let (breaker, open) = open.unzip();
-        let cluster = blamed(route, breaker, usage).map(|index| {
+        let cluster = blamed(snapshot, route, breaker, culprit.as_deref(), usage).map(|index| {
             if let Some(usage) = usage.get_mut(&index) {
                 usage.has_failing_route = true;
                 usage.has_open_breaker |= open.is_some();
@@ -83,6 +80,55 @@ pub(super) fn gather(
         .notices
         .extend(endpoint_breakers(agenda).filter_map(|breaker| order(board, state, breaker, &[])));
     traffic
+}
+
+/// Adds a route to the usage of its clusters. True if all its requests go to its fallback cluster instead.
+fn add_usage(
+    snapshot: &Snapshot,
+    route: &Route,
+    counts: RecentCounts,
+    is_in_use: bool,
+    usage: &mut Usages,
+) -> bool {
+    // Only its failed requests show whether a route with a cache needs its cluster.
+    let may_be_cached = counts.requests > 0 && route.cache().is_some();
+    let is_needed = is_in_use && !may_be_cached && !is_covered(route, usage);
+    for id in route.action.clusters() {
+        if let Some(usage) = usage.get_mut(&(id.0 as usize)) {
+            usage.is_listed = true;
+        }
+    }
+    let (mut diverted, mut reached) = (0, 0);
+    for id in route.action.clusters_in_use() {
+        let Some(usage) = usage.get_mut(&(id.0 as usize)) else {
+            continue;
+        };
+        usage.requests += u64::from(counts.requests);
+        if let Some((fallback, _)) = snapshot.diversion(route, id) {
+            diverted += 1;
+            usage.diverted_to.insert(Arc::clone(&fallback.name));
+        } else {
+            reached += 1;
+            usage.is_reached = true;
+            usage.is_needed |= is_needed;
+            usage.has_fallback_cluster |= route.fallback_cluster().is_some_and(|fallback| {
+                fallback.id != id && fallback.when.cause(Reason::NoEndpoint).is_some()
+            });
+        }
+    }
+    diverted > 0 && reached == 0
+}
+
+/// True for the breaker of a cluster that has a weight of 0 on this route, and is not its fallback either.
+fn guards_idle_cluster(route: &Route, breaker: &ActiveBreaker) -> bool {
+    let fallback = route.fallback_cluster().map(|fallback| fallback.id);
+    cluster_behind(route, breaker).is_some_and(|id| {
+        !route
+            .action
+            .clusters_in_use()
+            .chain(fallback)
+            .any(|used| used == id)
+    })
 }
 
 /// Routes whose `allow` takes a load balancer for the client.
@@ -132,10 +178,21 @@ fn of_tcp_listeners(snapshot: &Snapshot, usage: &mut Usages, facts: &mut StatusF
     let listeners = snapshot.listeners.iter();
     for (listener, (entry, tcp)) in listeners.flat_map(|own| own.all_tcp().map(move |tcp| (own, tcp))) {
         let counts = tcp.metrics.sample();
+        let in_use = || {
+            let all = tcp.target.clusters().iter().enumerate();
+            all.filter(|(index, _)| tcp.target.share(*index) > 0.0)
+                .map(|(_, id)| *id)
+        };
         for id in tcp.target.clusters() {
             // A connection can fail before it touches its cluster, so the clusters of TCP listeners never rest.
             snapshot.clusters[id.0 as usize].metrics.activity().touch();
             if let Some(usage) = usage.get_mut(&(id.0 as usize)) {
+                usage.is_listed = true;
+            }
+        }
+        for id in in_use() {
+            if let Some(usage) = usage.get_mut(&(id.0 as usize)) {
+                usage.is_reached = true;
                 usage.is_needed = true;
                 usage.requests += u64::from(counts.requests);
             }
@@ -154,7 +211,7 @@ fn of_tcp_listeners(snapshot: &Snapshot, usage: &mut Usages, facts: &mut StatusF
             ));
         }
         if counts.failed > 0 {
-            let cluster = match tcp.target.clusters() {
+            let cluster = match &*Vec::from_iter(in_use()) {
                 [id] => {
                     if let Some(usage) = usage.get_mut(&(id.0 as usize)) {
                         usage.has_failing_route = true;
@@ -208,7 +265,7 @@ fn route_facts(
     RouteFacts {
         name: route.name.to_string(),
         cluster,
-        has_fallback: has_fallback(route),
+        has_fallback: has_fallback(route, false),
         breaker,
         observing_breaker: (route.breakers.iter())
             .find(|active| !active.settings.mode.enforces() && active.breaker.state().is_outage())
@@ -229,33 +286,27 @@ pub(super) fn failures(recent: &TrafficWindow, counts: RecentCounts) -> RouteFac
     }
 }
 
-/// Index of the cluster that has the open breaker, otherwise of the one whose endpoints do worst.
-fn blamed(route: &Route, open: Option<&ActiveBreaker>, usage: &Usages) -> Option<usize> {
-    if let (Breakers::Cluster(all), Some(open)) = (&route.breakers, open) {
-        let is_open = |breaker: &ActiveBreaker| breaker.name == open.name;
-        let mut all = all.iter();
-        let (id, _) =
-            all.find(|(_, guards)| is_open(&guards.writes) || guards.reads.as_deref().is_some_and(is_open))?;
-        return Some(id.0 as usize);
-    }
-    let indices = route.action.clusters().iter().map(|id| id.0 as usize);
-    indices.max_by_key(|index| {
-        let usage = usage.get(index)?;
-        Some((usage.usable == 0, usage.failures_in_row, usage.failed))
-    })
+/// True if the route's fallback may spare users the error when one of its clusters is down.
+fn is_covered(route: &Route, usage: &Usages) -> bool {
+    let cluster = (route.fallback_cluster()).and_then(|fallback| usage.get(&(fallback.id.0 as usize)));
+    cluster.is_some_and(ClusterUsage::may_serve) || covering_page(route).is_some()
 }
 
-/// The fallback of a route, if it spares users the error.
-fn cover(route: &Route) -> Option<&Fallback> {
-    let fallback = route.fallback.as_deref()?;
-    match &fallback.to {
-        FallbackTo::Direct(page) if page.is_error_page() => None,
-        FallbackTo::Direct(_) | FallbackTo::Cluster(_) => Some(fallback),
-    }
+/// The fallback page of a route, unless it is an error itself.
+fn covering_page(route: &Route) -> Option<&FallbackPage> {
+    route
+        .fallback_page()
+        .filter(|page| !page.response.is_error_page())
 }
 
-fn has_fallback(route: &Route) -> bool {
-    cover(route).is_some() && route.fallback_cause(Reason::BreakerOpen).is_some()
+/// True if the fallback spares users the error of an open breaker. While an operator holds it open, only a page can.
+fn has_fallback(route: &Route, is_held_open: bool) -> bool {
+    let takes = |when: &FallbackTriggers| when.cause(Reason::BreakerOpen).is_some();
+    let by_cluster = !is_held_open
+        && route
+            .fallback_cluster()
+            .is_some_and(|cluster| takes(&cluster.when));
+    by_cluster || covering_page(route).is_some_and(|page| takes(&page.when))
 }
 
 /// Notes why a breaker has opened, because its own window is empty from then on. None unless failures make it refuse.
@@ -305,7 +356,7 @@ fn order(
             routes: routes.iter().map(|route| route.name.to_string()).collect(),
             is_noticed: routes
                 .iter()
-                .any(|route| !has_fallback(route) || route.metrics.recent.counts().failed > 0),
+                .any(|route| !has_fallback(route, true) || route.metrics.recent.counts().failed > 0),
             reason,
             until,
         },

@@ -2,8 +2,9 @@
 
 use bellwether_cluster::{Cluster, Endpoint};
 use bellwether_core::Moment;
-use bellwether_core::balance::BalancePolicy;
+use bellwether_core::balance::{BalancePolicy, Distance};
 use bellwether_core::slow_start::SlowStart;
+use bellwether_telemetry::Locality;
 
 /// With fewer requests at the busiest endpoint, a difference is mostly chance.
 const LEAST_REQUESTS: u32 = 20;
@@ -49,7 +50,13 @@ impl<'a> Shares<'a> {
                 .slow_start
                 .map(|window| SlowStart { window }.factor(endpoint.state.arbiter.entered(), self.now))
         };
-        let is_local = |endpoint: &Endpoint| settings.zone.is_some() && endpoint.zone == settings.zone;
+        let distance = |endpoint: &Endpoint| {
+            let index = cluster
+                .endpoints
+                .iter()
+                .position(|known| known.state.id == endpoint.state.id)?;
+            cluster.balancer.distance(index)
+        };
         let member = |endpoint: &Endpoint| {
             cluster
                 .leadership
@@ -81,8 +88,11 @@ impl<'a> Shares<'a> {
                 "its heartbeats or health checks show that it is degraded",
             ),
             (
-                is_local(busiest) && !is_local(endpoint),
-                "it is not in this proxy's zone",
+                distance(busiest) == Some(Distance::Near) && distance(endpoint) == Some(Distance::Far),
+                match endpoint.locality {
+                    Some(Locality::SameZone) => "the topology hints name other endpoints for this proxy",
+                    _ => "it is not in this proxy's zone",
+                },
             ),
             (
                 member(endpoint) != member(busiest),

@@ -171,6 +171,7 @@ fn called(state: &MeshState) -> Vec<(Arc<str>, String)> {
 fn describe_pod(state: &MeshState, own: &Own) {
     state.own_pod.send_replace(OwnPod {
         pod: Pod::deserialize(&own.pod).ok(),
+        zone: own.zone.clone(),
         has_answered: true,
     });
 }

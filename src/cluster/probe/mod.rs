@@ -69,6 +69,26 @@ impl CheckTarget {
     }
 }
 
+/// Identifies what a cluster's check sends and expects, but not how often. If another version of the proxy computes another value,
+/// the check merely counts as new.
+pub fn fingerprint(cluster: &Cluster, settings: &CheckSettings) -> u64 {
+    // `Debug` leaves out the values of sensitive headers, and the content of steps.
+    let values: Vec<_> = match &settings.kind {
+        CheckKind::Http(http) => http.headers.values().map(HeaderValue::as_bytes).collect(),
+        CheckKind::Tcp | CheckKind::Grpc(_) => Vec::new(),
+    };
+    let steps = cluster.settings.check_steps.as_deref().unwrap_or_default();
+    let steps: Vec<_> = steps.iter().map(Step::content).collect();
+    let check = (
+        &settings.kind,
+        settings.port,
+        settings.tls.is_some(),
+        values,
+        steps,
+    );
+    bellwether_core::hash::of_key(format!("{check:?}").as_bytes())
+}
+
 /// The health check of a cluster, as it applies to one endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndpointCheck {

@@ -41,6 +41,15 @@ impl PartialEq for Search {
 impl Eq for Search {}
 
 impl Step {
+    /// The kind of the step and its bytes, for the fingerprint of its check.
+    pub(super) fn content(&self) -> (u8, &[u8]) {
+        match &self.action {
+            Action::Send(bytes) => (0, bytes),
+            Action::Expect(bytes) => (1, bytes),
+            Action::ExpectRegex(search) => (2, search.0.as_str().as_bytes()),
+        }
+    }
+
     /// Sends bytes. A failure is reported with `number`.
     #[must_use]
     pub const fn send(number: usize, bytes: Vec<u8>) -> Self {

@@ -137,7 +137,7 @@ fn error_page(fallback: &Fallback, out: &mut Diagnostics) {
         if range.from < 400 {
             let message = format!("{} is not the status of an error", range.from);
             out.push(Diagnostic::error("E0309", message).at(when.span, "error pages are for 400 to 599"));
-        } else if let Some(cluster) = &fallback.cluster {
+        } else if let (Some(cluster), None) = (&fallback.cluster, &fallback.direct_response) {
             out.push(
                 Diagnostic::error("E0635", "a fallback for a status needs `direct_response`")
                     .at(when.span, "a status selects an error page")

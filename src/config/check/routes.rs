@@ -526,9 +526,8 @@ fn block(config: &Config, policy: &Policy, out: &mut Diagnostics) {
             keys: &["cluster", "direct_response"],
             written: &written,
         };
-        if out.has_errors_within(policy.fallback.span) {
-            choice.at_most_one(out);
-        } else {
+        // Both targets are allowed, so only their absence is reported.
+        if written.iter().all(Option::is_none) && !out.has_errors_within(policy.fallback.span) {
             choice.exactly_one(policy.fallback.key, out);
         }
         if let Some(cluster) = &fallback.cluster {

@@ -14,6 +14,7 @@
 //!   ([`Load::unheard`], then [`Load::wait`]).
 //! * *Rest*: a count-based average of the time from the head of a response to its end.
 //! * *Success*: a count-based average share of successes, from 1.0, which makes fast failures expensive.
+//! * *Room*: the number of unfinished requests up to which a near endpoint is preferred. It is learned only in a cluster with zones.
 //!
 //! A value and its time stamp belong together and therefore share one 64-bit word: 32 bits of `f32` and 32 bits of 1.05 ms
 //! ticks.
@@ -65,6 +66,8 @@ pub struct Load {
     rest: AtomicU32,
     /// Number of waiting attempts that hang.
     hanging: AtomicU32,
+    /// Number of attempts that a near endpoint has shown to serve in time together, in tenths.
+    room: AtomicU32,
 }
 
 /// Learned values in a form that another process can take over.
@@ -99,6 +102,7 @@ impl Load {
             errors: AtomicU32::new(0),
             rest: AtomicU32::new(0),
             hanging: AtomicU32::new(0),
+            room: AtomicU32::new(2 * ONE_PLACE),
         }
     }
 
@@ -239,6 +243,39 @@ impl Load {
     pub fn hanging(&self) -> u32 {
         // Ordering: Relaxed; for display.
         self.hanging.load(Ordering::Relaxed)
+    }
+
+    /// True if one more request is within what the endpoint has shown to serve in time. Unfinished bodies count, or an endpoint that sends
+    /// heads and then stalls would keep all requests until the first clients give up.
+    pub(super) fn has_room(&self) -> bool {
+        // Ordering: Relaxed; a pick is a guess anyway.
+        self.requests() < self.room.load(Ordering::Relaxed) / ONE_PLACE
+    }
+
+    /// Learns from a response, if at least half of the room was in use. While that is full, it grows by a tenth in each response time,
+    /// which is slow enough for the late responses of a queue to stop it.
+    pub(super) fn adjust_room(&self, is_late: bool) {
+        // Ordering: Relaxed; a sample that loses a race is lost.
+        let room = self.room.load(Ordering::Relaxed);
+        if (self.requests() + 1).saturating_mul(2 * ONE_PLACE) >= room {
+            // A response that ends in time shows that the streams beside it are not in its way.
+            let streams = self.requests().saturating_sub(self.waiting());
+            let next = match is_late {
+                true => (room - ONE_PLACE / 2).max(ONE_PLACE),
+                false => room.max(streams.saturating_mul(ONE_PLACE)).saturating_add(1),
+            };
+            self.room.store(next, Ordering::Relaxed);
+        }
+    }
+
+    /// Time in seconds for which the latest attempt has waited without any response. Unlike [`Load::silence`], it is 0 at an endpoint
+    /// that holds long polls and has answered the requests after them.
+    pub(super) fn unanswered_for(&self, now: Moment) -> f32 {
+        // Ordering: Relaxed; a pick is a guess anyway.
+        match self.picked.load(Ordering::Relaxed) >= self.quiet_since.load(Ordering::Relaxed) {
+            true => self.silence(now).min(self.since_picked(now)),
+            false => 0.0,
+        }
     }
 
     /// True if the share of errors is an eighth above that of `other`, or if `other` serves more than
@@ -647,6 +684,9 @@ const NEVER_ANSWERED: u32 = 1 << 30;
 /// Shortest time in seconds between two requests that test a silent endpoint. It is above [`FIRST_LOOK`], so that a slow
 /// page can explain the silence first.
 const SOONEST_SAMPLE: f32 = 0.28;
+
+/// Room for one attempt.
+const ONE_PLACE: u32 = 10;
 
 /// Factor that repeats 16 bits four times.
 const EACH_OF_FOUR: u64 = 0x0001_0001_0001_0001;

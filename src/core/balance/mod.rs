@@ -12,6 +12,8 @@
 //! * if any member is eligible, one is picked;
 //! * equal seeds and members give equal picks.
 //!
+//! Except with hashing, members that are [near](Distance) are preferred for as long as they do no worse than the others.
+//!
 //! A pick compares at most 32 members, also of 3000; only when most of a tier is ineligible are
 //! all of its members checked.
 
@@ -24,9 +26,13 @@ mod ring;
 mod round_robin;
 mod tier;
 mod zone;
+mod zone_comparison;
 
 pub use load::{Load, SavedLoad};
-pub use zone::ZoneSide;
+pub use zone::Distance;
+pub use zone_comparison::{ZoneComparison, ZoneDoubt, ZoneSample};
+
+use std::sync::Arc;
 
 use self::{
     bound::LoadBound,
@@ -35,7 +41,7 @@ use self::{
     ring::HashRing,
     round_robin::RoundRobin,
     tier::Tier,
-    zone::ZoneShare,
+    zone::NearPreference,
 };
 use crate::{moment::Moment, rng::Prng};
 
@@ -129,6 +135,11 @@ pub trait Members {
         false
     }
 
+    /// True if the pick is for a connection or a stream, which stays at its member for a long time.
+    fn is_lasting(&self) -> bool {
+        false
+    }
+
     /// Share of its weight that a member has at `now`, above 0.0 and up to 1.0 ([`crate::slow_start`]). Hashing policies
     /// ignore it, because moving a key away and back has no use.
     fn slow_start(&self, index: usize, now: Moment) -> f32 {
@@ -145,19 +156,23 @@ pub struct Balancer {
     levels: Box<[PriorityMembers]>,
     /// Multiple of its share of the load above which a key passes its member over.
     load_bound: Option<f32>,
+    /// `None` unless some priority has both near and far members.
+    zones: Option<Box<Zones>>,
+}
+
+/// The distance of each member, and how the near ones do.
+#[derive(Debug)]
+struct Zones {
+    distances: Box<[Distance]>,
+    comparison: Arc<ZoneComparison>,
 }
 
 /// Members of one priority.
 #[derive(Debug)]
-enum PriorityMembers {
-    /// All members alike, wherever they are.
-    Together(BalancedGroup),
-    /// Members of the proxy's own zone first, as far as their capacity allows.
-    Apart {
-        here: BalancedGroup,
-        elsewhere: BalancedGroup,
-        gate: ZoneShare,
-    },
+struct PriorityMembers {
+    all: BalancedGroup,
+    /// Those among them that are near, unless that is all or none.
+    near: Option<Box<(BalancedGroup, NearPreference)>>,
 }
 
 /// Members among which one is chosen.
@@ -173,21 +188,6 @@ impl Balancer {
     /// Costs little except for hashing: up to 5 MB and tens of milliseconds for 3000 members.
     #[must_use]
     pub fn new(policy: BalancePolicy, members: &[MemberSpec<'_>], seed: u64) -> Self {
-        Self::zoned(policy, members, &[], 0, seed)
-    }
-
-    /// Like [`Balancer::new`], but requests stay in the proxy's own zone as far as its capacity allows. `places` has the
-    /// place of each member; `zones` is the number of zones over which the traffic is spread, with this one.
-    ///
-    /// Hashing policies ignore the place of a member: a key belongs to one member, from wherever the request comes.
-    #[must_use]
-    pub fn zoned(
-        policy: BalancePolicy,
-        members: &[MemberSpec<'_>],
-        places: &[ZoneSide],
-        zones: u32,
-        seed: u64,
-    ) -> Self {
         let mut priorities: Vec<u8> = members
             .iter()
             .filter(|spec| spec.weight > 0)
@@ -195,12 +195,6 @@ impl Balancer {
             .collect();
         priorities.sort_unstable();
         priorities.dedup();
-        let group = |indices: &[u32]| {
-            let tier = Tier::new(members, indices);
-            let method = PolicyState::new(policy, &tier, members, seed);
-            BalancedGroup { tier, method }
-        };
-        let is_here = |index: &u32| places.get(*index as usize) == Some(&ZoneSide::Here);
         let levels = priorities
             .into_iter()
             .map(|priority| {
@@ -209,15 +203,9 @@ impl Balancer {
                     .filter(|(_, spec)| spec.weight > 0 && spec.priority == priority)
                     .map(|(index, _)| index)
                     .collect();
-                let (here, elsewhere): (Vec<u32>, Vec<u32>) =
-                    indices.iter().partition(|index| is_here(index));
-                if policy.is_hashing() || here.is_empty() || elsewhere.is_empty() {
-                    return PriorityMembers::Together(group(&indices));
-                }
-                PriorityMembers::Apart {
-                    here: group(&here),
-                    elsewhere: group(&elsewhere),
-                    gate: ZoneShare::new(zones),
+                PriorityMembers {
+                    all: BalancedGroup::new(policy, members, &indices, seed),
+                    near: None,
                 }
             })
             .collect();
@@ -225,6 +213,66 @@ impl Balancer {
             policy,
             levels,
             load_bound: None,
+            zones: None,
+        }
+    }
+
+    /// Like [`Balancer::new`], but prefers the members that are near. `distances` has one entry for each member. The `comparison`
+    /// outlasts the balancer, and needs [the result of each attempt](Self::record).
+    ///
+    /// Hashing policies ignore the distance of a member: a key belongs to one member, from wherever the request comes.
+    #[must_use]
+    pub fn zoned(
+        policy: BalancePolicy,
+        members: &[MemberSpec<'_>],
+        distances: &[Distance],
+        comparison: impl FnOnce() -> Arc<ZoneComparison>,
+        seed: u64,
+    ) -> Self {
+        let mut balancer = Self::new(policy, members, seed);
+        if policy.is_hashing() {
+            return balancer;
+        }
+        for level in &mut balancer.levels {
+            let all = &level.all.tier;
+            let near: Vec<u32> = (0..all.len())
+                .map(|slot| all.member(slot))
+                .filter(|index| distances[*index] == Distance::Near)
+                .map(|index| index as u32)
+                .collect();
+            if !near.is_empty() && near.len() < all.len() {
+                let group = BalancedGroup::new(policy, members, &near, seed);
+                let preference = NearPreference::new(&group.tier, all);
+                level.near = Some(Box::new((group, preference)));
+            }
+        }
+        if balancer.levels.iter().any(|level| level.near.is_some()) {
+            balancer.zones = Some(Box::new(Zones {
+                distances: distances.into(),
+                comparison: comparison(),
+            }));
+        }
+        balancer
+    }
+
+    /// Distance of a member; `None` if distances play no part in this balancer.
+    #[must_use]
+    #[inline]
+    pub fn distance(&self, index: usize) -> Option<Distance> {
+        Some(self.zones.as_ref()?.distances[index])
+    }
+
+    /// Why near members are not preferred at present, if they do worse than the others.
+    #[must_use]
+    pub fn zone_doubt(&self, now: Moment) -> Option<ZoneDoubt> {
+        self.zones.as_ref()?.comparison.doubt(now)
+    }
+
+    /// Records how an attempt has ended, for the comparison of near and far members. Attempts that only one member could get, and
+    /// those whose request has failed before, must be left out, because the two sides do not get the same share of them.
+    pub fn record(&self, index: usize, load: &Load, sample: ZoneSample, now: Moment) {
+        if let Some(zones) = &self.zones {
+            zones.comparison.record(zones.distances[index], load, sample, now);
         }
     }
 
@@ -256,29 +304,36 @@ impl Balancer {
         rng: &mut Prng,
     ) -> Option<usize> {
         let bound = self.load_bound;
-        let mut pick = |level: &PriorityMembers| match level {
-            PriorityMembers::Together(group) => group.pick(members, hash, bound, now, rng),
-            PriorityMembers::Apart {
-                here,
-                elsewhere,
-                gate,
-            } => {
-                let (first, second) = match gate.keeps(&here.tier, &elsewhere.tier, members, now, rng) {
-                    true => (here, elsewhere),
-                    false => (elsewhere, here),
-                };
-                first
-                    .pick(members, hash, bound, now, rng)
-                    .or_else(|| second.pick(members, hash, bound, now, rng))
-            }
-        };
         for level in &self.levels {
-            let picked = pick(level);
+            if let Some(near) = &level.near
+                && let Some(kept) = self.pick_near(near, members, now, rng)
+            {
+                return Some(kept);
+            }
+            let picked = level.all.pick(members, hash, bound, now, rng);
             if picked.is_some() || level.has_busy(members) {
                 return picked;
             }
         }
         None
+    }
+
+    /// A near member, if the request stays there.
+    // Clusters without zones should not pay for this code in their picks.
+    #[inline(never)]
+    fn pick_near(
+        &self,
+        (near, preference): &(BalancedGroup, NearPreference),
+        members: &impl Members,
+        now: Moment,
+        rng: &mut Prng,
+    ) -> Option<usize> {
+        let comparison = &self.zones.as_ref()?.comparison;
+        if !preference.applies(comparison, members, now, rng) {
+            return None;
+        }
+        let index = near.pick(members, None, None, now, rng)?;
+        zone::keeps(index, comparison, members, now).then_some(index)
     }
 
     /// The member that [`Balancer::pick`] gives, followed by those that may take the request from it if they report less load.
@@ -288,7 +343,7 @@ impl Balancer {
             return Vec::new();
         };
         let mut list = vec![first];
-        if let Some((group, slot)) = self.find(first)
+        if let Some((group, slot)) = self.find(first, now)
             && group.tier.len() > 1
         {
             let rivals = group.tier.rivals(slot, members, now, rng);
@@ -311,7 +366,8 @@ impl Balancer {
         rng: &mut Prng,
     ) -> usize {
         let own = reports.iter().find(|(index, _)| *index == first);
-        let (Some((BalancedGroup { tier, method }, slot)), Some(&(_, requests))) = (self.find(first), own)
+        let (Some((BalancedGroup { tier, method }, slot)), Some(&(_, requests))) =
+            (self.find(first, now), own)
         else {
             return first;
         };
@@ -326,30 +382,32 @@ impl Balancer {
         tier.member(tier.challenge(slot, comparison.limit(), rivals, members, now, cost))
     }
 
-    /// The group of a member, and its slot there.
-    fn find(&self, index: usize) -> Option<(&BalancedGroup, usize)> {
-        let mut groups = self.levels.iter().flat_map(PriorityMembers::groups);
+    /// The group within which a member may lose a request, and its slot there. While near members are preferred, that is among them.
+    fn find(&self, index: usize, now: Moment) -> Option<(&BalancedGroup, usize)> {
+        let is_preferred = self.zone_doubt(now).is_none();
+        let mut groups = self.levels.iter().flat_map(|level| {
+            let near = level.near.as_deref().filter(|_| is_preferred);
+            near.map(|(group, _)| group).into_iter().chain([&level.all])
+        });
         groups.find_map(|group| Some((group, group.tier.slot_of(index)?)))
     }
 }
 
 impl PriorityMembers {
-    fn groups(&self) -> impl Iterator<Item = &BalancedGroup> {
-        let (first, second) = match self {
-            Self::Together(group) => (group, None),
-            Self::Apart { here, elsewhere, .. } => (here, Some(elsewhere)),
-        };
-        std::iter::once(first).chain(second)
-    }
-
     #[cold]
     fn has_busy(&self, members: &impl Members) -> bool {
-        self.groups()
-            .any(|group| (0..group.tier.len()).any(|slot| members.is_busy(group.tier.member(slot))))
+        let tier = &self.all.tier;
+        (0..tier.len()).any(|slot| members.is_busy(tier.member(slot)))
     }
 }
 
 impl BalancedGroup {
+    fn new(policy: BalancePolicy, members: &[MemberSpec<'_>], indices: &[u32], seed: u64) -> Self {
+        let tier = Tier::new(members, indices);
+        let method = PolicyState::new(policy, &tier, members, seed);
+        Self { tier, method }
+    }
+
     fn pick(
         &self,
         members: &impl Members,

@@ -801,55 +801,96 @@ fn the_cost_of_a_pick() {
     );
 }
 
-/// Three zones with two members each; the proxy's own has the first two.
-fn in_three_zones(policy: BalancePolicy) -> Balancer {
-    let keys = keys(6);
-    let mut places = vec![ZoneSide::Elsewhere; 6];
-    places[..2].fill(ZoneSide::Here);
-    Balancer::zoned(policy, &specs(&keys, &[1; 6]), &places, 3, 42)
+/// The first `near` members are near.
+fn zoned(policy: BalancePolicy, weights: &[u32], near: usize) -> Balancer {
+    let mut distances = vec![Distance::Far; weights.len()];
+    distances[..near].fill(Distance::Near);
+    Balancer::zoned(
+        policy,
+        &specs(&keys(weights.len()), weights),
+        &distances,
+        Arc::default,
+        42,
+    )
 }
 
-fn shares_of(balancer: &Balancer, fixture: &Fixture, now: Moment) -> Vec<f64> {
+/// Three zones with two members each; the proxy's own has the first two.
+fn in_three_zones(policy: BalancePolicy) -> Balancer {
+    zoned(policy, &[1; 6], 2)
+}
+
+fn shares_of(balancer: &Balancer, fixture: &Fixture) -> Vec<f64> {
     let mut rng = Prng::new(3);
-    let mut counts = [0u32; 6];
+    let mut counts = vec![0u32; fixture.loads.len()];
     for _ in 0..12_000 {
-        counts[balancer
-            .pick(fixture, Some(rng.next_u64()), now, &mut rng)
-            .unwrap()] += 1;
+        counts[balancer.pick(fixture, None, Moment::ZERO, &mut rng).unwrap()] += 1;
     }
     counts.iter().map(|&count| f64::from(count) / 12_000.0).collect()
 }
 
 #[test]
-fn requests_stay_in_our_zone_and_leave_it_as_far_as_it_has_become_too_small() {
-    for policy in [
-        BalancePolicy::RoundRobin,
-        BalancePolicy::Random,
-        BalancePolicy::LeastRequest,
-        BalancePolicy::PeakEwma,
-    ] {
+fn requests_stay_near_while_any_near_member_is_eligible() {
+    for policy in ALL.into_iter().filter(|policy| !policy.is_hashing()) {
         let (balancer, fixture) = (in_three_zones(policy), Fixture::new(6));
-        let shares = shares_of(&balancer, &fixture, Moment::from_nanos(1));
+        let shares = shares_of(&balancer, &fixture);
         assert!(
-            shares[2..].iter().all(|&share| share == 0.0),
+            shares[..2].iter().all(|share| *share > 0.47),
             "{policy:?} {shares:?}"
         );
-        assert!((0.45..0.55).contains(&shares[0]), "{policy:?} {shares:?}");
-
-        fixture.eligible[0].set(false);
-        let shares = shares_of(&balancer, &fixture, Moment::from_nanos(1_000_000_000));
         assert!(
-            (0.57..0.63).contains(&shares[1]),
-            "3/5 of a third {policy:?} {shares:?}"
+            shares[2..].iter().all(|share| *share > 0.0),
+            "samples: {policy:?} {shares:?}"
         );
 
+        fixture.eligible[0].set(false);
+        let shares = shares_of(&balancer, &fixture);
+        assert!(shares[1] > 0.97, "{policy:?} {shares:?}");
+
         fixture.eligible[1].set(false);
-        let shares = shares_of(&balancer, &fixture, Moment::from_nanos(2_000_000_000));
+        let shares = shares_of(&balancer, &fixture);
         assert!(
             shares[2..].iter().all(|&share| (0.2..0.3).contains(&share)),
             "{policy:?} {shares:?}"
         );
     }
+}
+
+#[test]
+fn a_canary_or_a_newcomer_that_is_alone_in_its_zone_does_not_get_all_of_its_requests() {
+    let near_share = |weights: &[u32], ramp| {
+        let fixture = Fixture::new(2);
+        fixture.ramp[0].set(ramp);
+        shares_of(&zoned(BalancePolicy::RoundRobin, weights, 1), &fixture)[0]
+    };
+    assert!(near_share(&[1, 99], 1.0) < 0.04);
+    assert!(near_share(&[1, 1], 0.1) < 0.15);
+    assert!(near_share(&[1, 1], 1.0) > 0.97, "the control");
+}
+
+#[test]
+fn connections_that_are_opened_together_all_stay_near() {
+    struct Connections(Fixture);
+    impl Members for Connections {
+        fn load(&self, index: usize) -> &Load {
+            self.0.load(index)
+        }
+
+        fn eligible(&self, _: usize) -> bool {
+            true
+        }
+
+        fn is_lasting(&self) -> bool {
+            true
+        }
+    }
+    fn far_picks(members: &impl Members) -> usize {
+        let (balancer, mut rng) = (in_three_zones(BalancePolicy::PeakEwma), Prng::new(1));
+        let picks = (0..200).map(|_| balancer.pick(members, None, Moment::ZERO, &mut rng).unwrap());
+        let begun = picks.inspect(|index| members.load(*index).begin(Moment::ZERO));
+        begun.filter(|index| *index >= 2).count()
+    }
+    assert_eq!(far_picks(&Connections(Fixture::new(6))), 0);
+    assert!(far_picks(&Fixture::new(6)) > 100, "the control: requests do not");
 }
 
 #[test]

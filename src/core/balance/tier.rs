@@ -59,9 +59,9 @@ impl Tier {
         self.weights[slot]
     }
 
-    /// Weight as it was given.
-    pub(super) fn given(&self, slot: usize) -> f32 {
-        self.weights[slot] * self.mean
+    /// Mean of the weights as they were given.
+    pub(super) const fn mean_weight(&self) -> f32 {
+        self.mean
     }
 
     pub(super) fn is_uniform(&self) -> bool {

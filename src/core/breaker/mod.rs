@@ -64,6 +64,9 @@ use crate::window::{Window, WindowCounts};
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// Longest half-open period without a verdict.
 const HALF_OPEN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time after a failure for which a probe waits for a harmless call. After that any call will do, because the service may be back,
+/// and a route without reads would never find out.
+const HARMLESS_PROBE_WAIT: Duration = Duration::from_secs(10);
 /// Share of calls that pass at the start of the ramp.
 const RAMP_START: f64 = 0.1;
 
@@ -131,6 +134,8 @@ struct LockedState {
     closed: Moment,
     /// Time at which the breaker last left the closed state.
     shut: Moment,
+    /// Time at which failures last opened the breaker; `None` after a sign of life.
+    opened: Option<Moment>,
     /// Reason why the breaker is not closed; `None` while it is.
     cause: Option<BreakerCause>,
     /// Running probes: the ticket, and the time at which the probe began.
@@ -183,6 +188,7 @@ impl Breaker {
                 openings: 0,
                 closed: Moment::ZERO,
                 shut: Moment::ZERO,
+                opened: None,
                 cause: None,
                 probes: Vec::new(),
                 next_ticket: 0,
@@ -227,6 +233,26 @@ impl Breaker {
             };
         }
         self.admit_slowly(settings, traits_of, now, rng)
+    }
+
+    /// True if a call whose loss would hurt, such as a write, should be refused so that a harmless one becomes the probe. A call
+    /// that is unlike the failed ones passes as usual. Changes nothing.
+    pub fn prefers_other_probe(
+        &self,
+        settings: &BreakerSettings,
+        traits_of: LazyTraits<'_>,
+        now: Moment,
+    ) -> bool {
+        if !self.state().is_outage() || !settings.mode.enforces() {
+            return false;
+        }
+        self.locked(|inner| {
+            let unanswered = inner.probes.iter().map(|(_, began)| *began);
+            let is_known_to_fail =
+                (unanswered.chain(inner.opened)).any(|at| now.since(at) < HARMLESS_PROBE_WAIT);
+            let is_stranger = settings.is_for_outages() && inner.alike.is_unconcerned(traits_of());
+            is_known_to_fail && !is_stranger
+        })
     }
 
     /// Expected decision about a call at `now`. Changes nothing: the call still needs [`Breaker::admit`].
@@ -376,6 +402,7 @@ impl Breaker {
             return None;
         }
         self.locked(|inner| {
+            inner.opened = None;
             let waits = self.state() == BreakerState::Open
                 || self.state() == BreakerState::HalfOpen && !inner.probes.is_empty();
             waits.then(|| self.half_open(inner, BreakerCause::Invited, now))
@@ -428,6 +455,7 @@ impl Breaker {
         let length = exponential(settings.open, inner.openings, settings.max_open);
         let length = length.max(hint.unwrap_or_default().min(settings.max_open));
         inner.openings = inner.openings.saturating_add(1);
+        inner.opened = Some(now);
         inner.cause = Some(cause);
         let change = self.enter(inner, BreakerState::Open, cause, now.plus(length), now);
         self.window.clear();

@@ -116,6 +116,7 @@ impl Breaker {
             slowest_failure: AtomicU64::new(0),
             window,
             inner: Mutex::new(LockedState {
+                opened: None,
                 openings: saved.openings,
                 closed: entered,
                 shut: entered,

@@ -1165,3 +1165,26 @@ fn a_probe_that_hangs_from_before_the_recovery_does_not_reopen_the_breaker() {
         assert_eq!(world.state(), after);
     }
 }
+
+#[test]
+fn a_probe_waits_ten_seconds_for_a_harmless_call() {
+    fn is_spared(world: &World) -> bool {
+        (world.breaker).prefers_other_probe(&world.settings, &|| world.traits_of(), at(world.now))
+    }
+    let mut world = World::new(BreakerSettings::default());
+    assert!(!is_spared(&world));
+    world.calls(10, FAILURE);
+    world.wait(2_000);
+    world.calls(1, FAILURE);
+    assert_eq!(world.breaker.state(), BreakerState::Open);
+    world.wait(5_000);
+    assert!(is_spared(&world));
+    assert!(!is_spared(world.of("/other", 2)), "it is unlike the failed calls");
+    world.of("/", 1).wait(7_000);
+    assert!(!is_spared(&world));
+    let _hanging = world.admit().expect("the probe");
+    world.wait(5_000);
+    assert!(is_spared(&world), "the wait begins again with each probe");
+    world.breaker.sign_of_life(at(world.now));
+    assert!(!is_spared(&world));
+}

@@ -21,6 +21,12 @@ pub struct EndpointAttempts<'a> {
     pub still_fails: bool,
 }
 
+/// True if an endpoint with these attempts has enough failures for a report.
+#[must_use]
+pub fn fails_often(counts: WindowCounts) -> bool {
+    counts.failed >= LEAST_FAILURES && counts.failure_rate() >= LEAST_SHARE
+}
+
 /// Reports the endpoints that fail clearly more often than the rest of their cluster. `is_avoided` says whether the balancer looks at failures.
 #[must_use]
 pub fn endpoints_fail(
@@ -28,10 +34,9 @@ pub fn endpoints_fail(
     endpoints: &[EndpointAttempts<'_>],
     is_avoided: bool,
 ) -> Option<Finding> {
-    let fails_often = |endpoint: &&EndpointAttempts<'_>| {
-        endpoint.counts.failed >= LEAST_FAILURES && endpoint.counts.failure_rate() >= LEAST_SHARE
-    };
-    let (mut failing, others): (Vec<&EndpointAttempts<'_>>, Vec<_>) = endpoints.iter().partition(fails_often);
+    let (mut failing, others): (Vec<&EndpointAttempts<'_>>, Vec<_>) = endpoints
+        .iter()
+        .partition(|endpoint| fails_often(endpoint.counts));
     let failed: u64 = others.iter().map(|other| u64::from(other.counts.failed)).sum();
     let total: u64 = others.iter().map(|other| u64::from(other.counts.total)).sum();
     // A few attempts without a failure do not show that the others do better.

@@ -4,6 +4,7 @@
 
 mod access_file;
 mod counts;
+mod culprits;
 mod disagreement;
 mod dropped;
 mod failing_endpoint;
@@ -19,9 +20,10 @@ pub mod words;
 
 pub use access_file::{AccessFallback, AccessFileProblem};
 pub use counts::{EgressNote, FailureCounts, GRPC_ERROR, NO_RESPONSE, PRESENT, is_often_rejected};
+pub use culprits::Culprits;
 pub use disagreement::{endpoints_disagree, suspect_lost_data};
 pub use dropped::{Dropped, Tally};
-pub use failing_endpoint::{EndpointAttempts, endpoints_fail};
+pub use failing_endpoint::{EndpointAttempts, endpoints_fail, fails_often};
 pub use finding::{Finding, Impact};
 pub use harm::{Harm, RecentHarm, hanging_requests, judge_by_clients};
 pub use http2::{FullConnection, moved_to_http1};

@@ -18,7 +18,7 @@ mod watch;
 mod workloads;
 mod write;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -94,8 +94,8 @@ enum Change {
     /// The version of a kind that the API server serves.
     Served(Kind, ApiResource),
     Parts(Part, Update<(Name, Value)>),
-    /// The addresses of all nodes.
-    Nodes(BTreeSet<String>),
+    /// The addresses of all nodes, and the zone of each node that has one.
+    Nodes(BTreeSet<String>, BTreeMap<String, String>),
     /// Pods that have come or gone, or whose change may matter to a translation. The first has all pods.
     Pods(PodChanges),
     /// Asks for the objects around a policy that is about to be stored.

@@ -1,13 +1,14 @@
-//! Tells the loop the addresses of all nodes, whenever they change.
+//! Tells the loop the addresses and zones of all nodes, whenever they change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_translate::node_addresses;
+use bellwether_translate::{Name, node_addresses};
 use k8s_openapi::api::core::v1::Node;
 use kube::core::ApiResource;
 use kube::runtime::watcher::Config;
+use serde_json::Value;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
@@ -24,6 +25,22 @@ const PRIVATE: [&str; 5] = [
     "fc00::/7",
 ];
 
+#[derive(Clone, PartialEq)]
+struct NodeFacts {
+    addresses: Vec<String>,
+    zone: Option<String>,
+}
+
+impl NodeFacts {
+    fn read(node: &Value) -> Self {
+        let zone = node["metadata"]["labels"]["topology.kubernetes.io/zone"].as_str();
+        Self {
+            addresses: node_addresses(node),
+            zone: zone.filter(|zone| !zone.is_empty()).map(str::to_owned),
+        }
+    }
+}
+
 pub(super) async fn run(client: kube::Client, changes: mpsc::Sender<Change>, health: Arc<Health>) {
     // A new image under an older role must still serve.
     let mut problem = Problem::default();
@@ -36,7 +53,7 @@ pub(super) async fn run(client: kube::Client, changes: mpsc::Sender<Change>, hea
                 ));
                 drop(
                     changes
-                        .send(Change::Nodes(PRIVATE.map(str::to_owned).into()))
+                        .send(Change::Nodes(PRIVATE.map(str::to_owned).into(), BTreeMap::new()))
                         .await,
                 );
             }
@@ -46,18 +63,16 @@ pub(super) async fn run(client: kube::Client, changes: mpsc::Sender<Change>, hea
     }
     problem.end();
 
-    let (sender, mut nodes) = tokio::sync::watch::channel(None::<BTreeMap<_, Vec<String>>>);
+    let (sender, mut nodes) = tokio::sync::watch::channel(None::<BTreeMap<Name, NodeFacts>>);
     let resource = ApiResource::erase::<Node>(&());
     let telling = async {
         while nodes.changed().await.is_ok() {
-            let all: BTreeSet<String> = nodes
-                .borrow()
-                .iter()
-                .flat_map(BTreeMap::values)
-                .flatten()
-                .cloned()
-                .collect();
-            drop(changes.send(Change::Nodes(all)).await);
+            let (mut addresses, mut zones) = (BTreeSet::new(), BTreeMap::new());
+            for (name, node) in nodes.borrow().iter().flatten() {
+                addresses.extend(node.addresses.iter().cloned());
+                zones.extend(node.zone.clone().map(|zone| (name.name.to_string(), zone)));
+            }
+            drop(changes.send(Change::Nodes(addresses, zones)).await);
         }
     };
     tokio::join!(
@@ -65,7 +80,7 @@ pub(super) async fn run(client: kube::Client, changes: mpsc::Sender<Change>, hea
             client,
             resource,
             Config::default(),
-            node_addresses,
+            NodeFacts::read,
             sender,
             health
         ),

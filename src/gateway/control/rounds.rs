@@ -225,7 +225,10 @@ impl Rounds {
                         .map(Target::Workload),
                 );
             }
-            Change::Nodes(addresses) => {
+            Change::Nodes(addresses, zones) => {
+                if let Some((mesh, _)) = &self.mesh {
+                    mesh.set_zones(zones);
+                }
                 self.has_nodes = true;
                 self.is_outdated |= self.objects.set_nodes(&addresses);
             }

@@ -120,6 +120,9 @@ struct Rates {
     abandoned: f64,
     retries: f64,
     refusals: f64,
+    /// Those of endpoints whose zone is known, and the part of them that has crossed zones.
+    attempts: (f64, f64),
+    bytes: (f64, f64),
     latency: Latency,
 }
 
@@ -135,12 +138,18 @@ impl Rates {
         self.abandoned += rate(recent.cancelled);
         self.retries += rate(row.activity.recent.retries);
         self.refusals += refusals.into_iter().map(rate).sum::<f64>();
+        let zones = row.activity.recent.zones;
+        self.attempts.0 += rate(zones.attempts);
+        self.attempts.1 += rate(zones.crossing_attempts.min(zones.attempts));
+        self.bytes.0 += rate(zones.bytes);
+        self.bytes.1 += rate(zones.crossing_bytes.min(zones.bytes));
         self.latency.merge(&row.activity.recent.latency);
     }
 
     fn figures(&self) -> Figures {
         let rounded = |value: f64| (value * 1e4).round() / 1e4;
         let quantile = |share| self.latency.quantile(share).map(rounded);
+        let share = |(all, part): (f64, f64)| (all > 0.0).then(|| rounded(part / all));
         Figures {
             requests_per_second: rounded(self.requests),
             success_rate: (self.judged > 0.0).then(|| rounded(1.0 - self.unsuccessful / self.judged)),
@@ -151,6 +160,8 @@ impl Rates {
             refusals_per_second: rounded(self.refusals),
             responses_per_second: rounded(self.responses),
             abandoned_per_second: rounded(self.abandoned),
+            cross_zone_requests: share(self.attempts),
+            cross_zone_bytes: share(self.bytes),
         }
     }
 }

@@ -81,6 +81,9 @@ pub(crate) struct Figures {
     pub(crate) responses_per_second: f64,
     /// Waits for a response that the client has given up.
     pub(crate) abandoned_per_second: f64,
+    /// The shares of the attempts and of the bytes that went to another zone, from 0 to 1. None where zones are unknown.
+    pub(crate) cross_zone_requests: Option<f64>,
+    pub(crate) cross_zone_bytes: Option<f64>,
 }
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]

@@ -250,7 +250,7 @@ fn pods_with_different_windows_and_buckets_add_up() {
     let table = mesh.view().table();
     assert_eq!(
         Vec::from_iter(table[1].split_whitespace()).join(" "),
-        "w/w a/a:80 HTTP 40.0 50.0% 2.0ms 190ms 198ms 0.0 0.0 0 0 0.0 -"
+        "w/w a/a:80 HTTP 40.0 50.0% 2.0ms 190ms 198ms 0.0 0.0 0 0 0.0 - - -"
     );
 }
 

@@ -48,6 +48,8 @@ impl Traffic {
             "EJECTED",
             "ABANDONED/S",
             "VIA",
+            "CROSS-ZONE",
+            "CROSS-ZONE-BYTES",
         ];
         let mut rows = vec![head.map(str::to_owned)];
         rows.extend(self.calls.iter().map(row));
@@ -135,8 +137,9 @@ impl Traffic {
     }
 }
 
-fn row(call: &Call) -> [String; 14] {
+fn row(call: &Call) -> [String; 16] {
     let figures = &call.figures;
+    let share = |share: Option<f64>| share.map_or_else(|| "-".to_owned(), percent);
     [
         call.from.clone(),
         with_port(&call.to, call.port),
@@ -147,7 +150,7 @@ fn row(call: &Call) -> [String; 14] {
         }
         .to_owned(),
         format!("{:.1}", figures.requests_per_second),
-        figures.success_rate.map_or_else(|| "-".to_owned(), percent),
+        share(figures.success_rate),
         time(figures.p50_ms),
         time(figures.p95_ms),
         time(figures.p99_ms),
@@ -157,6 +160,8 @@ fn row(call: &Call) -> [String; 14] {
         call.ejected_endpoints.to_string(),
         format!("{:.1}", figures.abandoned_per_second),
         call.via.clone().unwrap_or_else(|| "-".to_owned()),
+        share(figures.cross_zone_requests),
+        share(figures.cross_zone_bytes),
     ]
 }
 

@@ -9,8 +9,8 @@ use crate::forward::response_head::ClientResponse;
 use crate::request::cx::RequestCx;
 use bellwether_headers::Headers;
 use bellwether_message::reply::ErrorFormat;
+use bellwether_snapshot::Route;
 use bellwether_snapshot::edge::ErrorPage;
-use bellwether_snapshot::{FallbackTo, Route};
 use bellwether_telemetry::FallbackCause;
 
 /// Replaces the outcome for a client that accepts HTML. Returns true if the response depends on what the client accepts.
@@ -20,11 +20,10 @@ pub(crate) fn replace(
     page: &ErrorPage,
     outcome: &mut Result<ClientResponse, Reason>,
 ) -> bool {
-    let (Some(edge), Some(FallbackTo::Direct(direct))) =
-        (&cx.edge, route.fallback.as_ref().map(|fallback| &fallback.to))
-    else {
+    let (Some(edge), Some(fallback)) = (&cx.edge, route.fallback_page()) else {
         return false;
     };
+    let direct = &fallback.response;
     let own;
     let (status, original) = match &*outcome {
         // Files and responses of replicated clusters are assembled by the proxy.
@@ -46,11 +45,7 @@ pub(crate) fn replace(
         }
     };
     let has_page = edge.is_allowed && page.statuses.iter().any(|range| range.contains(&status.as_u16()));
-    let is_for_all = !cx.is_grpc
-        && route
-            .fallback
-            .as_ref()
-            .is_some_and(|fallback| fallback.is_for_all);
+    let is_for_all = !cx.is_grpc && fallback.is_for_all;
     if !has_page || !(edge.wants_html || is_for_all) {
         return has_page;
     }

@@ -350,12 +350,10 @@ pub(super) fn prefers_http2(cx: &RequestCx, cluster: &Cluster) -> bool {
 
 /// Time from which a wait for the endpoint's accept queue may be taken. A request with a fallback is better off there.
 fn time_for_connecting(cx: &RequestCx) -> Duration {
-    let has_fallback = cx.route().is_some_and(|route| {
-        route
-            .fallback
-            .as_ref()
-            .is_some_and(|fallback| !fallback.when.is_empty())
-            || route.fallback_cause(Reason::ConnectTimeout).is_some()
+    let fallback = cx.route().and_then(|route| route.fallback.as_deref());
+    let has_fallback = fallback.is_some_and(|fallback| {
+        (fallback.triggers())
+            .any(|when| !when.causes.is_empty() || when.cause(Reason::ConnectTimeout).is_some())
     });
     if has_fallback && !cx.upstream.is_fallback {
         return Duration::ZERO;

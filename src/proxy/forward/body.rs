@@ -876,11 +876,11 @@ const VERDICT: Duration = Duration::from_secs(10);
 
 impl Drop for Body {
     fn drop(&mut self) {
-        match &self.kind {
+        match &mut self.kind {
             // A response to HEAD has a body that is never read.
             BodyKind::Local(_) => self.complete(),
+            BodyKind::Upstream(streaming) => streaming.attempt.is_left_waiting = streaming.stall.is_some(),
             BodyKind::Done
-            | BodyKind::Upstream(_)
             | BodyKind::Uploading(_)
             | BodyKind::Compressed(_)
             | BodyKind::GrpcWeb(_)

@@ -1,11 +1,11 @@
-//! The fallback of a route: another cluster or a fixed response, when its own cluster fails.
+//! The fallback of a route: another cluster, a fixed response or both in that order, when its own cluster fails.
 //!
 //! A fallback belongs to a route, and the cluster that it leads to has none. That cluster has its own limits, retry budget
 //! and breaker. It gets the route's timeout once more, because the first is usually used up, but never more than the
 //! client's deadline.
 //!
 //! Invariants: a request that may have been executed is sent to another cluster only if it may be sent twice; by default, a write
-//! is not sent there while its own cluster serves.
+//! is not sent there while its own cluster serves; no request is sent there while an operator holds its breaker open.
 
 use bellwether_core::status::Harm;
 use bellwether_core::{Moment, Reason};
@@ -13,15 +13,40 @@ use bytes::Bytes;
 use http::Response;
 
 use crate::forward::attempts;
-use crate::forward::repeat::{may_be_sent_twice, stays_with_its_cluster};
+use crate::forward::repeat::may_be_sent_twice;
 use crate::forward::response_head::ClientResponse;
 use crate::request::Request;
-use crate::request::cx::{RefusalDetails, RequestCx, UpstreamState};
+use crate::request::cx::{RefusalDetails, RequestCx, TurnedAway, UpstreamState};
 use bellwether_headers::Headers;
 use bellwether_message::direct_response::DirectResponse;
 use bellwether_message::grpc::{self, GrpcCode};
+use bellwether_message::operation::Operation;
 use bellwether_message::reply::ErrorFormat;
-use bellwether_snapshot::{FallbackTo, Target};
+use bellwether_snapshot::{FallbackCluster, Target};
+use bellwether_telemetry::FallbackCause;
+
+/// Turns a request away from the cluster that was chosen for it, if that is down and the fallback cluster is healthy. This comes
+/// before the breaker and panic mode, which would both try the cluster with real requests.
+///
+/// # Errors
+/// The reason with which the request goes to the fallback.
+#[inline(never)]
+pub(crate) fn divert(request: &Request<'_>, cx: &mut RequestCx) -> Result<(), Reason> {
+    let (Some(id), false) = (cx.upstream.cluster, cx.upstream.is_fallback) else {
+        return Ok(());
+    };
+    let snapshot = &request.view.snapshot;
+    if snapshot.diversion(request.route, id).is_none() || !cx.replay.is_repeatable() {
+        return Ok(());
+    }
+    let is_write = cx.operation() == Operation::Write;
+    let now = cx.worker.tools.wheel.recent();
+    if !(snapshot.cluster(id)).is_some_and(|cluster| cluster.state.diversion.divert(is_write, now)) {
+        return Ok(());
+    }
+    cx.upstream.turned_away = Some(TurnedAway::Diverted);
+    Err(Reason::NoEndpoint)
+}
 
 /// Runs the fallback for a request that failed for `reason`. `headers` are those of the client.
 ///
@@ -31,56 +56,100 @@ pub(crate) async fn fall_back(
     request: &Request<'_>,
     cx: &mut RequestCx,
     headers: &mut Headers,
-    reason: Reason,
+    mut reason: Reason,
 ) -> Result<ClientResponse, Reason> {
     let route = request.route;
-    let fallback = route.fallback.as_ref().ok_or(reason)?;
-    let cause = route.fallback_cause(reason).ok_or(reason)?;
-    match &fallback.to {
-        FallbackTo::Direct(answer) => {
-            route.metrics.fell_back(cx.worker.id, cause);
-            // An error page counts as the failure that it shows.
-            if !answer.is_error_page() {
-                cx.note_harm(Harm::FallbackPage, || reason.title().to_owned());
-            }
-            Ok(ClientResponse::Local(direct(
-                request, cx, headers, answer, reason,
-            )))
-        }
-        FallbackTo::Cluster(cluster) => {
-            if !may_follow(request, cx, headers) || stays_with_its_cluster(fallback, cx, reason) {
-                return Err(reason);
-            }
-            let now = cx.worker.tools.wheel.now();
-            let began = match cx.time.client_deadline {
-                None => now,
-                Some(deadline) if now.since(cx.started) < deadline => cx.started,
-                Some(_over) => return Err(reason),
-            };
-            route.metrics.fell_back(cx.worker.id, cause);
-            start_over(cx, reason, began);
-            let target = Target::Cluster(*cluster);
-            let forwarded = attempts::attempts(request, cx, &target, headers).await;
-            forwarded.map(ClientResponse::Forwarded).map_err(|second| {
-                // 503 means that no endpoint has acted.
-                if second.status() == 503 && cx.may_have_acted() {
-                    reason
-                } else {
-                    second
-                }
-            })
+    if let Some((cluster, cause)) = cluster_for(request, cx, headers, reason) {
+        let began = match cx.time.client_deadline {
+            None => cx.worker.tools.wheel.now(),
+            Some(_) => cx.started,
+        };
+        route.metrics.fell_back(cx.worker.id, cause);
+        start_over(cx, reason, began);
+        match attempts::attempts(request, cx, &Target::Cluster(cluster.id), headers).await {
+            Ok(forwarded) => return Ok(ClientResponse::Forwarded(forwarded)),
+            // 503 means that no endpoint has acted.
+            Err(second) if second.status() == 503 && cx.may_have_acted() => {}
+            Err(second) => reason = second,
         }
     }
+    let page = route.fallback_page().ok_or(reason)?;
+    let cause = page.when.cause(reason).ok_or(reason)?;
+    if !cx.upstream.is_fallback {
+        route.metrics.fell_back(cx.worker.id, cause);
+    }
+    // An error page counts as the failure that it shows.
+    if !page.response.is_error_page() {
+        cx.note_harm(Harm::FallbackPage, || reason.title().to_owned());
+    }
+    Ok(ClientResponse::Local(direct(
+        request,
+        cx,
+        headers,
+        &page.response,
+        reason,
+    )))
+}
+
+/// True if the fallback replaces a response that was worth a retry, if there is none.
+pub(crate) fn replaces_response(request: &Request<'_>, cx: &RequestCx, headers: &Headers) -> bool {
+    let cause = FallbackCause::RetryExhausted;
+    let by_page = (request.route.fallback_page()).is_some_and(|page| page.when.causes.contains(&cause));
+    let by_cluster = cluster_for(request, cx, headers, Reason::RetryExhausted)
+        .is_some_and(|(cluster, _)| cluster.when.causes.contains(&cause));
+    // The request does not count as executed until this response has been set aside.
+    by_page || (by_cluster && may_be_sent_twice(request, cx, headers))
 }
 
 /// True if another cluster would get the request after it has waited too long in the queue of its own.
 pub(crate) fn takes_overflow(request: &Request<'_>, cx: &RequestCx, headers: &Headers) -> bool {
-    let (route, reason) = (request.route, Reason::QueueTimeout);
-    route.fallback.as_ref().is_some_and(|fallback| {
-        let applies = route.falls_back_to_cluster() && route.fallback_cause(reason).is_some();
-        let may_leave = may_follow(request, cx, headers) && !stays_with_its_cluster(fallback, cx, reason);
-        applies && may_leave && !cx.upstream.is_fallback
-    })
+    cluster_for(request, cx, headers, Reason::QueueTimeout).is_some()
+}
+
+/// The fallback cluster and the cause to count, if the request goes there when it fails for `reason`.
+fn cluster_for<'r>(
+    request: &Request<'r>,
+    cx: &RequestCx,
+    headers: &Headers,
+    reason: Reason,
+) -> Option<(&'r FallbackCluster, FallbackCause)> {
+    let fallback = request.route.fallback_cluster()?;
+    let cause = fallback.when.cause(reason)?;
+    let is_late = (cx.time.client_deadline)
+        .is_some_and(|deadline| cx.worker.tools.wheel.now().since(cx.started) >= deadline);
+    let stays = cx.upstream.is_fallback
+        || is_late
+        || is_stopped_by_operator(request, cx)
+        || !may_follow(request, cx, headers)
+        || stays_with_its_cluster(fallback, cx, reason);
+    (!stays).then_some((fallback, cause))
+}
+
+/// True if an operator holds the request's breaker open. The request need not have met the breaker: a limit may have refused it
+/// first, or it may have been under way already.
+fn is_stopped_by_operator(request: &Request<'_>, cx: &RequestCx) -> bool {
+    let cluster = cx.upstream.cluster;
+    // Before a request has a cluster, only its method says whether it writes.
+    let operation = cluster.map(|_| cx.operation());
+    cx.upstream.turned_away == Some(TurnedAway::ByOperator)
+        || request
+            .view
+            .snapshot
+            .is_held_open(request.route, cluster, operation)
+}
+
+/// True if a write that has failed for `reason` must not go to the fallback cluster. Reads go on to its own cluster, and would
+/// not find it there.
+fn stays_with_its_cluster(fallback: &FallbackCluster, cx: &RequestCx, reason: Reason) -> bool {
+    let is_diverted = cx.upstream.turned_away == Some(TurnedAway::Diverted);
+    if fallback.is_when_explicit || is_diverted || cx.operation() == Operation::Read {
+        return false;
+    }
+    match FallbackCause::of(reason) {
+        Some(FallbackCause::BreakerOpen | FallbackCause::NoLeader) => false,
+        // A limit of the route refuses a request before it has a cluster.
+        _ => cx.cluster_in_use().is_none_or(|cluster| cluster.is_serving()),
+    }
 }
 
 /// Resets the context for the fallback, after reporting the result of the first cluster.

@@ -3,16 +3,13 @@
 //! Repeating must be harmless: because of the method, because of an idempotency key, or because the route says so. Rules
 //! that do not depend on HTTP are in [`bellwether_core::retry`].
 
-use bellwether_core::Reason;
-
 use crate::request::Request;
 use crate::request::cx::RequestCx;
 use crate::request::enter::Entered;
 use bellwether_headers::Headers;
 use bellwether_message::operation::Operation;
 use bellwether_message::repeatable::{forbids_repetition, is_repeatable};
-use bellwether_snapshot::{Fallback, FallbackTo, Retry, RetryMethods};
-use bellwether_telemetry::FallbackCause;
+use bellwether_snapshot::{Retry, RetryMethods};
 
 /// True if the route's retry settings cover this request.
 pub(crate) fn may_repeat(retry: &Retry, cx: &RequestCx, entered: &Entered, headers: &Headers) -> bool {
@@ -45,45 +42,4 @@ pub(crate) fn may_be_sent_twice(request: &Request<'_>, cx: &RequestCx, headers: 
                 && !forbids_repetition(&cx.method, headers)
         }
     }
-}
-
-/// True if the fallback replaces a response that was worth a retry, if there is none.
-pub(crate) fn is_replaced(request: &Request<'_>, cx: &RequestCx, headers: &Headers) -> bool {
-    let Some(fallback) = request
-        .route
-        .fallback
-        .as_ref()
-        .filter(|_| !cx.upstream.is_fallback)
-    else {
-        return false;
-    };
-    fallback.when.contains(&FallbackCause::RetryExhausted)
-        && match fallback.to {
-            FallbackTo::Direct(_) => true,
-            FallbackTo::Cluster(_) => {
-                let can = cx.replay.is_repeatable() && !is_late(cx);
-                can && may_be_sent_twice(request, cx, headers)
-                    && !stays_with_its_cluster(fallback, cx, Reason::RetryExhausted)
-            }
-        }
-}
-
-/// True if a write that has failed for `reason` must not go to the fallback cluster. Reads go on to its own cluster, and would
-/// not find it there.
-pub(crate) fn stays_with_its_cluster(fallback: &Fallback, cx: &RequestCx, reason: Reason) -> bool {
-    if fallback.is_when_explicit || cx.operation() == Operation::Read {
-        return false;
-    }
-    match FallbackCause::of(reason) {
-        Some(FallbackCause::BreakerOpen | FallbackCause::NoLeader) => false,
-        // A limit of the route refuses a request before it has a cluster.
-        _ => cx.cluster_in_use().is_none_or(|cluster| cluster.is_serving()),
-    }
-}
-
-fn is_late(cx: &RequestCx) -> bool {
-    let now = cx.worker.tools.wheel.recent();
-    cx.time
-        .client_deadline
-        .is_some_and(|deadline| now.since(cx.started) >= deadline)
 }

@@ -24,6 +24,7 @@ use bellwether_cluster::exchange::{Checkout, Exchange};
 use bellwether_headers::Headers;
 use bellwether_message::hygiene::WEBSOCKET;
 use bellwether_net::wheel::Wheel;
+use bellwether_telemetry::Direction;
 use bellwether_wire::tunnel::{self, Carried, TunnelDecision, TunnelEnd, TunnelObserver};
 use bellwether_wire::websocket::{self, Frames};
 use bellwether_wire::{DrainMember, Reply, ResponseParts, Tunnel};
@@ -292,6 +293,9 @@ pub(crate) fn reply(
                 tunnel::copy(&mut client, &mut endpoint, &wheel, idle, &mut permitted).await;
             drop(permitted);
             cx.record.bytes_out = carried.down;
+            // The end of the request counts the other direction.
+            let (cluster, index) = guard.endpoint();
+            cluster.count_zone_bytes(index, cx.worker.id, Direction::Sent, carried.up);
             match (observer.reason, ended) {
                 (Some(reason), _) => cx.end(reason),
                 (None, TunnelEnd::Idle) => cx.end(Reason::StreamIdle),

@@ -148,6 +148,14 @@ impl RequestCx {
 
     #[inline(never)]
     fn count_share(&self, is_lost: bool) {
+        let failure = self.call_failure(is_lost);
+        // A request that has failed at the fallback too does not tell which of the route's own clusters it was meant for.
+        if let (Some(CallFailure::Lost(_) | CallFailure::Status(_)), false) =
+            (&failure, self.upstream.is_fallback)
+            && let Some((route, cluster)) = self.route().zip(self.cluster_in_use())
+        {
+            route.state.culprits.note(&cluster.name);
+        }
         let Some(metrics) = self
             .cluster_in_use()
             .and_then(|cluster| cluster.metrics.calls_to_count())
@@ -158,7 +166,7 @@ impl RequestCx {
             metrics.begin_wait();
             metrics.end_wait(WaitEnd::Responded(time));
         }
-        metrics.count_call(self.call_failure(is_lost), self.attempts.saturating_sub(1));
+        metrics.count_call(failure, self.attempts.saturating_sub(1));
     }
 
     /// Sorts the request as the counters of a route do.

@@ -16,12 +16,13 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::forward::attempt_guard::{AttemptGuard, GRPC_UNAVAILABLE};
 use crate::forward::body::Streaming;
-use crate::request::cx::{RequestCx, VerdictAt};
+use crate::request::cx::{RequestCx, TurnedAway, VerdictAt};
 use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_headers::Headers;
 use bellwether_message::grpc;
 use bellwether_message::operation::Operation;
 use bellwether_snapshot::{FailureWhen, Guards};
+use bellwether_telemetry::BreakerCall;
 
 /// A gRPC response without a frame for this long after its head is a stream, and counts as a success.
 const FIRST_FRAME: Duration = Duration::from_millis(250);
@@ -87,19 +88,44 @@ impl RequestCx {
             self.upstream.breaker.details = Some(Box::new(self.details(headers)));
         }
         let now = worker.tools.wheel.recent();
-        if active_breaker.breaker.state() != BreakerState::Closed && !self.has_written(Key::OpenDuration) {
+        let state = active_breaker.breaker.state();
+        if state != BreakerState::Closed && !self.has_written(Key::OpenDuration) {
             self.pass_sign_of_life(active_breaker, now);
+            if self.is_spared_as_probe(guards, now) {
+                active_breaker.metrics.called(worker.id, BreakerCall::Rejected);
+                return Err(Reason::BreakerOpen);
+            }
         }
         let changed = |change: &Transition| self.report_change(active_breaker, change);
         let rng = &mut worker.rng.borrow_mut();
         let admitted = active_breaker.admit(&|| self.traits(), worker.id, now, rng, changed);
         self.upstream.breaker.permit = Some(admitted.map_err(|left| {
+            if state == BreakerState::ForcedOpen {
+                self.upstream.turned_away = Some(TurnedAway::ByOperator);
+            }
             // The header has whole seconds, and 0 would mean at once.
             self.refusal.retry_after = Some(left.max(Duration::from_secs(1)));
             Reason::BreakerOpen
         })?);
         self.upstream.breaker.verdict = VerdictAt::Head;
         Ok(())
+    }
+
+    /// True for a write that a healthy fallback can serve, while the breaker waits for a read to probe with. A probe that fails
+    /// costs a read nothing, whereas a write is lost. A breaker of writes alone sees no reads.
+    #[cold]
+    fn is_spared_as_probe(&self, guards: &Guards, now: Moment) -> bool {
+        let ActiveBreaker {
+            breaker, settings, ..
+        } = &guards.writes;
+        let has_alternative = || {
+            let route = self.route().filter(|_| !self.upstream.is_fallback)?;
+            self.view.snapshot.healthy_fallback(route, Reason::BreakerOpen)
+        };
+        self.operation() == Operation::Write
+            && guards.reads.is_none()
+            && has_alternative().is_some()
+            && breaker.prefers_other_probe(settings, &|| self.traits(), now)
     }
 
     /// Tells a breaker that is not closed when its cluster last showed that it works.

@@ -95,6 +95,8 @@ pub(crate) struct UpstreamState {
     /// Start of the route's timeout: later than the arrival after a login or an injected delay, and for a fallback.
     pub(crate) began: Moment,
     pub(crate) is_fallback: bool,
+    /// Set if the request was turned away before any attempt, for a reason that decides about its fallback cluster.
+    pub(crate) turned_away: Option<TurnedAway>,
     pub(crate) cluster: Option<ClusterId>,
     /// The cluster in a later snapshot, if the request has waited and an endpoint has joined meanwhile. It also holds the
     /// cluster of a response that has released its snapshot.
@@ -114,6 +116,15 @@ pub(crate) struct UpstreamState {
     pub(crate) reached: Cell<Option<TimeLimit>>,
 }
 
+/// Why a request was not sent to its cluster, where its [`Reason`] alone does not tell.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TurnedAway {
+    /// The cluster is down, and all its requests go to the fallback cluster.
+    Diverted,
+    /// An operator holds the breaker open.
+    ByOperator,
+}
+
 impl UpstreamState {
     /// State before a cluster is chosen.
     #[inline(always)]
@@ -121,6 +132,7 @@ impl UpstreamState {
         Self {
             began,
             is_fallback,
+            turned_away: None,
             cluster: None,
             later_cluster: None,
             seat: None,

@@ -21,8 +21,8 @@ use bellwether_message::log_field::LogValues;
 use bellwether_message::operation::Operation;
 use bellwether_message::reply::ErrorFormat;
 use bellwether_telemetry::{
-    AccessRecord, AccessSettings, AttemptKind, OutcomeLabel, ReadResult, RequestEnd, RouteMetrics, ServedBy,
-    Timeline,
+    AccessRecord, AccessSettings, AttemptKind, Direction, OutcomeLabel, ReadResult, RequestEnd, RouteMetrics,
+    ServedBy, Timeline,
 };
 use bellwether_wire::{Early, Inbound};
 
@@ -239,8 +239,27 @@ impl RequestCx {
     }
 }
 
+impl RequestCx {
+    /// Counts the bodies for the endpoint of the last attempt, if it is known whether they have crossed zones.
+    #[inline]
+    fn count_zone_bytes(&self) {
+        if let Some(locality) = self.endpoint().and_then(|endpoint| endpoint.locality)
+            && let Some(cluster) = self.cluster_in_use()
+        {
+            let count = |direction, bytes| {
+                cluster
+                    .metrics
+                    .zone_bytes(self.worker.id, locality, direction, bytes);
+            };
+            count(Direction::Sent, self.replay.received());
+            count(Direction::Received, self.record.bytes_out);
+        }
+    }
+}
+
 impl Drop for RequestCx {
     fn drop(&mut self) {
+        self.count_zone_bytes();
         if self.record.is_background {
             return self.report_to_breaker(self.worker.tools.wheel.now());
         }

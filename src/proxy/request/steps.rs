@@ -175,7 +175,7 @@ async fn answer_in_full(
         return Ok(ClientResponse::Local(max_forwards_response(&cx.method)));
     }
     // The headers are edited before they are sent; another cluster gets the original ones.
-    let kept = (route.falls_back_to_cluster())
+    let kept = (route.fallback_cluster().is_some())
         .then(|| forged::without(request, headers).unwrap_or_else(|| headers.clone()));
     forged::withhold_trailers(request, cx);
     match act(request, cx, headers).await {

@@ -7,6 +7,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use bellwether_core::balance::ZoneSample;
 use bellwether_core::breaker::Permit;
 use bellwether_core::ejection::Probe;
 use bellwether_core::{AttemptOutcome, Moment, Origin, Reason, outlier};
@@ -106,6 +107,10 @@ impl Attempt {
             }
         }
         state.load.went(took, outcome, now);
+        if outcome != AttemptOutcome::Ignored {
+            let sample = ZoneSample::of(outcome, false, Some(took), took);
+            self.cluster.balancer.record(self.index, &state.load, sample, now);
+        }
         state.last_response.record(outcome, now);
         state.last_response.record_write(outcome, kind);
         let attempted = Attempted {

@@ -689,8 +689,14 @@ impl ConnectionCx {
             named.or(Err(Reason::Denied))?;
         }
         let tie = connected.tie.as_deref_mut();
-        let mut watch =
-            ConnectionObserver::new(&worker, &connected.cluster, tie, &self.carried, awaiting_since);
+        let mut watch = ConnectionObserver::new(
+            &worker,
+            &connected.cluster,
+            connected.index,
+            tie,
+            &self.carried,
+            awaiting_since,
+        );
         watch.measure_waits(self.outgoing.as_deref());
         let idle = self.tcp.idle_timeout;
         let endpoint = &mut leg.tunnel;

@@ -18,6 +18,8 @@ use bellwether_wire::tunnel::{Carried, TunnelDecision, TunnelObserver};
 pub(super) struct ConnectionObserver<'a> {
     worker: &'a Worker,
     cluster: &'a Cluster,
+    /// Index of the endpoint.
+    index: usize,
     tie: Option<&'a mut Tie>,
     carried: &'a Cell<Carried>,
     /// Time at which the connection was opened, unless its client closed it during a wait.
@@ -43,6 +45,7 @@ impl<'a> ConnectionObserver<'a> {
     pub(super) fn new(
         worker: &'a Worker,
         cluster: &'a Cluster,
+        index: usize,
         tie: Option<&'a mut Tie>,
         carried: &'a Cell<Carried>,
         awaiting_since: Option<Moment>,
@@ -51,6 +54,7 @@ impl<'a> ConnectionObserver<'a> {
             answered: Some(worker.tools.wheel.recent()),
             worker,
             cluster,
+            index,
             tie,
             carried,
             awaiting_since,
@@ -116,9 +120,14 @@ impl TunnelObserver for ConnectionObserver<'_> {
         if before.down == 0 && carried.down > 0 {
             self.cluster.state.dialogue.responded(self.awaiting_since);
         }
-        let (metrics, worker) = (&self.cluster.metrics, self.worker.id);
-        metrics.bytes(worker, Direction::Sent, carried.up - before.up);
-        metrics.bytes(worker, Direction::Received, carried.down - before.down);
+        for (direction, bytes) in [
+            (Direction::Sent, carried.up - before.up),
+            (Direction::Received, carried.down - before.down),
+        ] {
+            self.cluster.metrics.bytes(self.worker.id, direction, bytes);
+            self.cluster
+                .count_zone_bytes(self.index, self.worker.id, direction, bytes);
+        }
     }
 
     fn client_finished(&mut self) {

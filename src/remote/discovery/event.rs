@@ -16,6 +16,9 @@ pub const MAX_MEMBERS: usize = 4096;
 /// Label with the port for the health check of one endpoint.
 pub const CHECK_PORT_LABEL: &str = "bellwether/health_check_port";
 
+/// Label of the endpoints that a source means for this proxy. If any endpoint has it, it takes the place of zones in load balancing.
+pub const NEAR_LABEL: &str = "bellwether/near";
+
 /// Endpoint as described by a source.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiscoveredEndpoint {

@@ -24,7 +24,8 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 pub use self::event::{
-    CHECK_PORT_LABEL, DiscoveredEndpoint, DiscoveryEvent, MAX_MEMBERS, QueryResult, SourceKind, Task,
+    CHECK_PORT_LABEL, DiscoveredEndpoint, DiscoveryEvent, MAX_MEMBERS, NEAR_LABEL, QueryResult, SourceKind,
+    Task,
 };
 
 /// A source with its settings. One that is equal to the running one needs no restart.

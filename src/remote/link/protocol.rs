@@ -127,6 +127,9 @@ pub struct Issued {
 pub struct Own {
     /// As far as a sidecar reads it.
     pub pod: serde_json::Value,
+    /// The zone of its node. Before Kubernetes 1.35, a pod has no label that tells it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub zone: Option<String>,
     /// The root file, and what an operator adds. Empty if there is a `problem`.
     pub files: Files,
     /// Why there are no files. A running pod keeps those that it has.

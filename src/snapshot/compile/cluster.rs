@@ -194,12 +194,9 @@ fn settings(name: &str, cluster: &written::Cluster, cx: &mut CompileContext<'_>)
             .is_some_and(|written| written.rehearsals.value),
         panic: cluster.panic.value.as_ref().map(panic_settings),
         retry_budget: cluster.retry_budget.value.as_deref().map(retry_budget),
-        zone: cluster
-            .load_balancing
-            .zone_aware
-            .value
-            .then(|| own_zone(cx))
-            .flatten(),
+        zone: own_zone(cx),
+        is_zone_aware: cluster.load_balancing.zone_aware.value,
+        drained_zones: drained_zones(cluster),
         sticky: crate::edge::sticky(name, cluster),
         hash_on: hash_keys(cluster.load_balancing.hash_on.as_ref()),
         written: super::written::of_cluster(cluster),
@@ -301,6 +298,11 @@ fn heartbeat(cluster: &written::Cluster) -> Option<heartbeat::HeartbeatSettings>
             false => max_percent,
         },
     })
+}
+
+fn drained_zones(cluster: &written::Cluster) -> Vec<String> {
+    let zones = cluster.drain_zones.iter().flat_map(|zones| zones.iter());
+    zones.map(|zone| zone.value.clone()).collect()
 }
 
 /// Zone of the proxy: as configured, otherwise from the environment.

@@ -90,6 +90,8 @@ pub struct MeshState {
 pub struct OwnPod {
     /// None if it never has.
     pub pod: Option<Pod>,
+    /// The zone of its node, if a controller has told it.
+    pub zone: Option<String>,
     /// True once the first question has succeeded or failed.
     pub has_answered: bool,
 }
@@ -98,6 +100,11 @@ impl MeshState {
     /// Name of the node of this pod, if it is known.
     pub fn own_node(&self) -> Option<String> {
         self.own_pod.borrow().pod.as_ref()?.node().map(str::to_owned)
+    }
+
+    /// Zone of that node, if a controller has told it.
+    pub fn own_zone(&self) -> Option<String> {
+        self.own_pod.borrow().zone.clone()
     }
 
     /// Waits for the first answers about the Services and about this pod.

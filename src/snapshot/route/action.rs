@@ -1,17 +1,14 @@
-//! What a route does with a request: forwarding, redirects, direct responses, rewrites and fallbacks.
+//! What a route does with a request: forwarding, redirects, direct responses and rewrites.
 
 use std::hash::Hash as _;
 use std::sync::Arc;
 
 use super::conditions::pattern_of;
 use crate::ClusterId;
-use crate::compile::sharing::once;
 use crate::compile::{CompileContext, meaning};
 use crate::route::policy;
 use crate::transaction::{self, TransactionRoute};
-use bellwether_config::policy::{Fallback as WrittenFallback, PageClients};
 use bellwether_config::{Sp, route as written};
-use bellwether_core::Reason;
 use bellwether_message::direct_response::{DirectContent, DirectResponse, DirectResponseError};
 use bellwether_message::edits::HeaderEdits;
 use bellwether_message::forwarded::Scheme;
@@ -19,7 +16,6 @@ use bellwether_message::redirect::{Redirect, RedirectError, RedirectSettings};
 use bellwether_message::reverse::ReverseMode;
 use bellwether_message::rewrite::{PathRewrite, Rewrite, RewriteError};
 use bellwether_route::{HashKey, PatternInput, WeightedSplit};
-use bellwether_telemetry::FallbackCause;
 
 /// Action of a route.
 #[derive(Debug)]
@@ -75,6 +71,18 @@ impl Action {
             | Self::Transaction(_) => &[],
         }
     }
+
+    /// Those of its clusters that get requests, which leaves out the ones with a weight of 0.
+    pub fn clusters_in_use(&self) -> impl Iterator<Item = ClusterId> {
+        let split = match self {
+            Self::Forward(Target::Split { split, .. }) => Some(split),
+            Self::Forward(Target::Shares(shares)) => Some(&shares.split),
+            _ => None,
+        };
+        let all = self.clusters().iter().enumerate();
+        all.filter(move |(index, _)| split.is_none_or(|split| split.share(*index) > 0.0))
+            .map(|(_, id)| *id)
+    }
 }
 
 /// Copies of requests whose responses are ignored.
@@ -84,30 +92,6 @@ pub struct Mirror {
     pub cluster: ClusterId,
     /// Share of requests that are copied, 0.0 to 1.0.
     pub share: f64,
-}
-
-/// Replacement for responses if a route fails.
-#[derive(Debug, PartialEq)]
-pub struct Fallback {
-    /// Causes for which the fallback is used.
-    pub when: Box<[FallbackCause]>,
-    /// True if the operator has chosen the causes. They then apply to writes just as to reads.
-    pub is_when_explicit: bool,
-    /// Single errors of the proxy for which it is used too.
-    pub reasons: Box<[Reason]>,
-    /// Cluster or response that is used instead.
-    pub to: FallbackTo,
-    /// True if not only browsers get its error page.
-    pub is_for_all: bool,
-}
-
-/// Destination of a fallback.
-#[derive(Debug, PartialEq)]
-pub enum FallbackTo {
-    /// Another cluster.
-    Cluster(ClusterId),
-    /// A fixed response.
-    Direct(Arc<DirectResponse>),
 }
 
 /// Maximum size of a `body_file` in bytes. The file is kept in memory.
@@ -234,38 +218,8 @@ pub(super) fn mirror(written: &written::Mirror, cx: &mut CompileContext<'_>) -> 
     })
 }
 
-pub(super) fn fallback(
-    written: &WrittenFallback,
-    edits: &HeaderEdits,
-    cx: &mut CompileContext<'_>,
-) -> Option<Fallback> {
-    let to = match (&written.cluster, &written.direct_response) {
-        (Some(name), _) => FallbackTo::Cluster(cx.cluster(name)?),
-        (None, Some(answer)) => {
-            let key = (answer.span, edits.content_type().map(str::to_owned));
-            FallbackTo::Direct(once(
-                cx,
-                |shared| &mut shared.pages,
-                key,
-                |cx| page(answer, edits, cx).map(|page| cx.shared.fallbacks.share(page)),
-            )?)
-        }
-        // Reported by the check of the configuration.
-        (None, None) => return None,
-    };
-    Some(Fallback {
-        when: policy::fallback_words(written)
-            .filter_map(policy::cause)
-            .collect(),
-        is_when_explicit: written.when.is_written(),
-        reasons: policy::fallback_reasons(written).into(),
-        to,
-        is_for_all: written.clients.value == PageClients::All,
-    })
-}
-
 /// Compiles the response of a fallback. Unless they are written, it has the status of the error and the type of its file.
-fn page(
+pub(super) fn page(
     written: &Sp<Arc<written::DirectResponse>>,
     edits: &HeaderEdits,
     cx: &mut CompileContext<'_>,

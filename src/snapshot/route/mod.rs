@@ -2,6 +2,7 @@
 
 mod action;
 mod conditions;
+mod fallback;
 pub(crate) mod policy;
 mod state;
 
@@ -11,10 +12,11 @@ use std::time::Duration;
 
 use http::HeaderName;
 
-pub use self::action::{Action, Fallback, FallbackTo, Mirror, Target};
-use self::action::{action, fallback, mirror, rewrite};
+pub use self::action::{Action, Mirror, Target};
+use self::action::{action, mirror, rewrite};
 use self::conditions::{close_other_spellings, matched_clients};
 pub(crate) use self::conditions::{host_pattern, matches, pattern_of};
+pub use self::fallback::{Fallback, FallbackCluster, FallbackPage, FallbackTriggers};
 pub use self::policy::{Copies, Fault, HedgePlan, Retry, RetryMethods, WriteAck};
 pub use self::state::{EXPIRED, RouteSeat, RouteState};
 use crate::compile::workload::Workload;
@@ -33,12 +35,12 @@ use bellwether_config::units::{Auto, WordOr};
 use bellwether_config::{Document, Sp, route as written};
 use bellwether_core::limit::{RequestClass, Seat};
 use bellwether_core::shed::Priority;
+use bellwether_core::turn;
 use bellwether_core::written::WrittenKeys;
-use bellwether_core::{Reason, turn};
 use bellwether_message::edits::HeaderEdits;
 use bellwether_message::rewrite::Rewrite;
 use bellwether_route::{MatchSettings, PathMatch};
-use bellwether_telemetry::{FallbackCause, RouteMetrics};
+use bellwether_telemetry::RouteMetrics;
 
 /// A compiled route.
 #[derive(Debug)]
@@ -232,24 +234,6 @@ impl Route {
         }
         &self.request_headers
     }
-
-    /// Cause under which the fallback serves a request that has failed for `reason`; none if it does not.
-    pub fn fallback_cause(&self, reason: Reason) -> Option<FallbackCause> {
-        let fallback = self.fallback.as_ref()?;
-        let cause = FallbackCause::of(reason);
-        if fallback.reasons.contains(&reason) {
-            return Some(cause.unwrap_or(FallbackCause::Status));
-        }
-        cause.filter(|cause| fallback.when.contains(cause))
-    }
-
-    /// True if the fallback can send requests to another cluster.
-    pub const fn falls_back_to_cluster(&self) -> bool {
-        match &self.fallback {
-            Some(fallback) => matches!(fallback.to, FallbackTo::Cluster(_)),
-            None => false,
-        }
-    }
 }
 
 compare!(Route {
@@ -416,7 +400,7 @@ fn one(
         .fallback
         .value
         .as_ref()
-        .and_then(|written| fallback(written, &response_headers, cx));
+        .and_then(|written| Fallback::compile(written, &response_headers, cx));
     let fault = policy::fault(policy);
     let breakers = guard::of_route(policy, &name, &state, &action, fallback.as_ref(), cx);
     let operation = operation::rules(&policy.operation, operation::by_system(route, cx), cx);

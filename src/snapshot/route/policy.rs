@@ -311,7 +311,7 @@ pub(crate) const fn cause(word: FallbackWhen) -> Option<FallbackCause> {
 }
 
 /// Errors of the proxy that `fallback.when` names. Unlike the cause `retry_exhausted`, they replace no response of the service.
-pub(crate) fn fallback_reasons(fallback: &written::Fallback) -> Vec<Reason> {
+pub(crate) fn fallback_reasons(fallback: &written::Fallback, is_for_page: bool) -> Vec<Reason> {
     let names = |word, reason| match word {
         FallbackWhen::ConnectFailed => {
             matches!(
@@ -321,7 +321,7 @@ pub(crate) fn fallback_reasons(fallback: &written::Fallback) -> Vec<Reason> {
         }
         // Another cluster must not get a request that a rule of the route has ended.
         FallbackWhen::ProxyError => {
-            FallbackCause::of(reason).is_some() || (fallback.cluster.is_none() && is_failure(reason))
+            FallbackCause::of(reason).is_some() || (is_for_page && is_failure(reason))
         }
         _ => false,
     };

@@ -13,7 +13,7 @@ use bellwether_core::buckets::Buckets;
 use bellwether_core::budget::{self, Budget};
 use bellwether_core::hedge::Hedge;
 use bellwether_core::limit::{PlaceOwner, Places, Seat, Unseated};
-use bellwether_core::status::RecentHarm;
+use bellwether_core::status::{Culprits, RecentHarm};
 use bellwether_core::versioned::VersionedState;
 
 /// Learned state of a route, which outlives a snapshot.
@@ -28,6 +28,8 @@ pub struct RouteState {
     deadlines: OnceLock<Arc<Budget>>,
     hedge: OnceLock<Box<Hedge>>,
     harm: RecentHarm,
+    /// The clusters at which its requests have failed lately, if it has several.
+    pub culprits: Culprits,
     /// None for the routes that the proxy makes for its own requests.
     cache: Option<crate::cache::RouteCache>,
     /// Circuit breakers of endpoints that belong to this route alone, by the ID of the endpoint.

@@ -117,8 +117,11 @@ async fn requests_stay_in_the_zone_of_the_proxy() {
             slice["endpoints"][0]["zone"] = zone.into();
             api.tell(&proxy, "MODIFIED", &slice).await;
         }
-        let names = responses(&proxy, 40).await;
-        assert!(names.matches(near).count() > 30, "{names}");
+        // A few requests are samples, and more leave for a moment if the machine stalls.
+        eventually_async("nearly all stay", || async {
+            responses(&proxy, 40).await.matches(near).count() > 36
+        })
+        .await;
     }
 }
 

@@ -2,7 +2,8 @@ use bellwether_core::Prng;
 
 use super::client::{Client, execute, message, parse, query, sync};
 use super::{FOR_REPLICA, FRESH, config, pair, reach_replica, reads, session, status_has};
-use crate::support::proxy::proxy;
+use crate::support::postgres::Postgres;
+use crate::support::proxy::{Start, proxy};
 use crate::support::{eventually, eventually_async};
 
 const TRAPS: &str = "
@@ -437,4 +438,35 @@ async fn a_terminated_session_leaves_no_read_at_its_replica() {
     primary.sql("select pg_terminate_backend(pid) from pg_stat_activity where usename = 'plain'");
     assert_eq!(client.answer().await, "FATAL 57P01");
     eventually("it has stopped", || running() == "0").await;
+}
+
+#[tokio::test]
+async fn sessions_read_from_the_replica_in_their_own_zone() {
+    let (primary, one) = pair(None, "").await;
+    let other = primary.replica().await;
+    let zoned = |server: &Postgres, zone| format!("{{ address: '{}', zone: {zone} }}", server.address());
+    let endpoints = [zoned(&primary, "a"), zoned(&one, "b"), zoned(&other, "c")].join(", ");
+    let listed = format!("'{}', '{}'", primary.address(), one.address());
+    let config = config([&primary, &one], "consistency: eventual").replace(&listed, &endpoints);
+    for (zone, near) in [("b", &one), ("c", &other)] {
+        let proxy = Start::new(&config)
+            .variable("BELLWETHER_ZONE", zone)
+            .start()
+            .await;
+        let port = near.address().port().to_string();
+        // A replica is used only once its role is known. Without the preference, sessions would take turns between the two.
+        eventually_async("six new sessions in a row read nearby", || async {
+            for _ in 0..6 {
+                let client = session(&proxy, &[]).await;
+                let read = "select current_setting('port') /* bellwether: replica */";
+                if !client.query(read).await.contains(&port) {
+                    return false;
+                }
+            }
+            true
+        })
+        .await;
+        let bytes = [("locality", "same_zone"), ("direction", "received")];
+        assert!(proxy.metrics().await.sum("bellwether_zone_bytes_total", &bytes) > 0.0);
+    }
 }

@@ -199,6 +199,10 @@ spec:
                       description: "How an endpoint is chosen for each request."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
+                    drain_zones:
+                      description: "[Drains](zones.md#drain-a-zone) these zones: their endpoints get new requests only if no other can serve them."
+                      nullable: true
+                      x-kubernetes-preserve-unknown-fields: true
                     sticky:
                       description: "Turns on sticky sessions, which use a cookie to keep sending each client to the same endpoint."
                       nullable: true
@@ -220,7 +224,7 @@ spec:
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     panic:
-                      description: "Whether unhealthy endpoints are used as a last resort when too few healthy ones are left. Unless you set this explicitly, an endpoint that looks like a database standby gets no writes."
+                      description: "Whether unhealthy endpoints are used as a last resort when too few healthy ones are left. Unless you set this explicitly, a [healthy fallback cluster](resilience.md#a-healthy-fallback-comes-before-panic-mode) comes first, and an endpoint that looks like a database standby gets no writes."
                       nullable: true
                       x-kubernetes-preserve-unknown-fields: true
                     slow_start:

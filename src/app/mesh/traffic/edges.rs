@@ -163,6 +163,7 @@ impl Edge<'_> {
             calls.merge(&readings.new_requests(&route.metrics));
         }
         for cluster in self.clusters.values() {
+            calls.merge(&readings.new_zone_traffic(&cluster.metrics));
             if !key.is_http {
                 calls.merge(&readings.new_connections(&cluster.metrics));
             }

@@ -6,9 +6,9 @@ use std::sync::{Arc, Weak};
 
 use bellwether_core::Reason;
 use bellwether_core::status::Loss;
-use bellwether_remote::link::traffic::{Addressed, Counts};
+use bellwether_remote::link::traffic::{Addressed, Counts, ZoneTraffic};
 use bellwether_telemetry::calls::{CallFailure, CallMetrics};
-use bellwether_telemetry::{CallerCount, ClusterMetrics, RouteMetrics};
+use bellwether_telemetry::{CallerCount, ClusterMetrics, Locality, RouteMetrics};
 
 use super::edges::EdgeKey;
 
@@ -33,12 +33,15 @@ pub(super) struct Readings {
     handles: BTreeMap<usize, (Weak<dyn Any + Send + Sync>, Counts)>,
     /// What this sample has read from each route. Two rows can share one: that of a Service, and that of its backend.
     of_routes: BTreeMap<usize, Counts>,
+    /// The same for the traffic between zones, by the handle of its cluster.
+    of_zones: BTreeMap<usize, ZoneTraffic>,
     callers: BTreeMap<(String, u16), Counts>,
 }
 
 impl Readings {
     pub(super) fn end_sample(&mut self) {
         self.of_routes.clear();
+        self.of_zones.clear();
         self.handles.retain(|_, (handle, _)| handle.strong_count() > 0);
     }
 
@@ -127,6 +130,8 @@ impl Readings {
     pub(super) fn new_connections(&mut self, cluster: &Arc<ClusterMetrics>) -> Counts {
         let mut now = Counts {
             retries: cluster.attempted_connects(),
+            // These are read separately.
+            zones: self.of(cluster).zones,
             ..Counts::default()
         };
         now.outcomes.failed = cluster.unserved_connections();
@@ -136,6 +141,30 @@ impl Readings {
         // The first attempt of each connection is no retry.
         new.retries = new.retries.saturating_sub(new.outcomes.requests);
         new
+    }
+
+    pub(super) fn new_zone_traffic(&mut self, cluster: &Arc<ClusterMetrics>) -> Counts {
+        let address = Arc::as_ptr(cluster).addr();
+        let zones = self.of_zones.get(&address).copied().unwrap_or_else(|| {
+            let (same_attempts, same_bytes) = cluster.zone_totals(Locality::SameZone);
+            let (crossing_attempts, crossing_bytes) = cluster.zone_totals(Locality::OtherZone);
+            let before = self.of(cluster);
+            let now = Counts {
+                zones: ZoneTraffic {
+                    attempts: same_attempts + crossing_attempts,
+                    crossing_attempts,
+                    bytes: same_bytes + crossing_bytes,
+                    crossing_bytes,
+                },
+                ..before.clone()
+            };
+            advance(before, now).zones
+        });
+        self.of_zones.insert(address, zones);
+        Counts {
+            zones,
+            ..Counts::default()
+        }
     }
 
     pub(super) fn new_calls_from(&mut self, caller: &CallerCount) -> Counts {

@@ -40,6 +40,8 @@ pub struct Settings {
     /// Response time of the servers of a situation.
     pub pace: Duration,
     pub proxies: usize,
+    /// Number of zones. The first proxy and the first servers are in the first one, and so on. With 1, all endpoints are alike.
+    pub zones: usize,
     pub protects_from_overload: bool,
     /// True for an explicit `overload_protection: true`.
     pub holds_writes: bool,
@@ -80,6 +82,8 @@ pub enum Rule {
     Traits,
     /// An endpoint that serves nothing is ejected for its rejections.
     Rejections,
+    /// The results of near and far endpoints are compared.
+    ZoneComparison,
 }
 
 impl Settings {
@@ -218,6 +222,7 @@ impl Settings {
             has_long_bodies: false,
             pace: millis(20),
             proxies: 1,
+            zones: 1,
             protects_from_overload: false,
             holds_writes: false,
             without: None,
@@ -255,6 +260,7 @@ impl Settings {
             pace: millis(20),
             holds_writes: false,
             proxies: 1,
+            zones: 1,
             protects_from_overload: false,
             without: None,
         }
@@ -279,6 +285,7 @@ impl Settings {
     pub fn plain(&self) -> Self {
         Self {
             policy: BalancePolicy::RoundRobin,
+            zones: 1,
             retry: &PLAIN_RETRY,
             budget: None,
             route_breaker: None,

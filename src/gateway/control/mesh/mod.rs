@@ -91,6 +91,8 @@ struct View {
     /// True once pods, Services and slices are listed.
     is_listed: bool,
     pods: BTreeMap<Name, Arc<Pod>>,
+    /// The zone of each node that has one.
+    zones: BTreeMap<String, String>,
     translated: Option<Arc<Translated>>,
     leaders: Vec<leaders::Stored>,
     trust: Option<Arc<Trust>>,
@@ -99,6 +101,10 @@ struct View {
 }
 
 impl View {
+    fn zone_of(&self, pod: &Pod) -> Option<&str> {
+        self.zones.get(pod.node()?).map(String::as_str)
+    }
+
     fn lacks_sidecar(&self, pod: &Pod) -> bool {
         self.translated
             .as_ref()
@@ -174,6 +180,14 @@ impl Mesh {
 
     fn named(&self, suffix: &str) -> Name {
         Name::new(&self.name.namespace, &format!("{}-{suffix}", self.name.name))
+    }
+
+    /// Takes the zones of the nodes. A running pod learns of a change with its next poll.
+    pub(super) fn set_zones(&self, zones: BTreeMap<String, String>) {
+        self.view.send_if_modified(|view| {
+            view.zones = zones;
+            false
+        });
     }
 
     /// Takes the result of a round.

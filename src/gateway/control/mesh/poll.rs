@@ -33,9 +33,10 @@ pub(super) fn texts(files: &mesh::Files) -> Files {
 
 impl Translated {
     /// With its hash.
-    fn own(&self, pod: &Pod, poll: &Poll) -> (u64, Own) {
+    fn own(&self, pod: &Pod, zone: Option<&str>, poll: &Poll) -> (u64, Own) {
         let mut own = Own {
             pod: serde_json::json!(pod),
+            zone: zone.map(str::to_owned),
             ..Own::default()
         };
         // An unsupported sidecar gets no root file, so a new pod does not start. One that runs still gets certificates,
@@ -102,7 +103,7 @@ impl Waiting<'_> {
             before.is_some_and(|before| Arc::ptr_eq(&before.0, pod) && Arc::ptr_eq(&before.1, translated));
         keys.filter_map(|key| EntryKind::service_of(key))
             .any(|service| self.poll.followed.contains(service))
-            || (!is_compared && translated.own(pod, self.poll).0 != self.poll.own)
+            || (!is_compared && translated.own(pod, view.zone_of(pod), self.poll).0 != self.poll.own)
     }
 }
 
@@ -182,7 +183,8 @@ impl Mesh {
         if !answer.is_cut_off {
             answer.roots = (trust.roots.0 != poll.report.roots).then(|| trust.roots.clone());
             if let Some(digest) = poll.directory {
-                answer.own = Some(translated.own(pod, poll)).filter(|(hash, _)| *hash != poll.own);
+                answer.own =
+                    Some(translated.own(pod, view.zone_of(pod), poll)).filter(|(hash, _)| *hash != poll.own);
                 let (whole, changes) = view.directory.news(digest);
                 answer.is_whole = whole.is_some();
                 let whole = whole.unwrap_or_default();

@@ -287,7 +287,10 @@ function drawNode(node, { x, y }) {
 // The table.
 
 function showCalls(calls) {
-  const titles = ['caller', 'Service', 'port', 'rate', 'success', 'p50', 'p95', 'p99', 'retries', 'refused', 'given up', 'state'];
+  const hasZones = calls.some(call => call.cross_zone_requests != null);
+  const zoneTitles = hasZones ? ['requests across zones', 'bytes across zones'] : [];
+  const titles = ['caller', 'Service', 'port', 'rate', 'success', 'p50', 'p95', 'p99', 'retries', 'refused', 'given up', ...zoneTitles, 'state'];
+  const crossing = share => share == null ? '–' : `${Math.round(100 * share)} %`;
   const state = call => [
     call.trouble?.replace('_', ' '),
     call.egress === 'would_be_denied' && 'would be denied',
@@ -303,6 +306,7 @@ function showCalls(calls) {
       cell(rate(pace(call))), cell(success(call.success_rate), call.trouble),
       [call.p50_ms, call.p95_ms, call.p99_ms].map(ms => cell(took(ms))),
       [call.retries_per_second, call.refusals_per_second, call.abandoned_per_second].map(each => cell(each ? rate(each) : '–')),
+      (hasZones ? [call.cross_zone_requests, call.cross_zone_bytes] : []).map(share => cell(crossing(share))),
       cell(state(call), call.trouble)))));
 }
 

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::adaptive::LimitSample;
+use bellwether_core::balance::ZoneSample;
 use bellwether_core::blame::{Ending, FIRST_LOOK, blame, is_fair, is_far_longer, is_soon, reported};
 use bellwether_core::breaker::Permit;
 use bellwether_core::ejection::Probe;
@@ -141,6 +142,8 @@ pub(crate) struct AttemptGuard {
     pattern: Option<RequestPattern>,
     /// The response is a stream, and nothing has followed its head.
     pub(crate) awaits_content: bool,
+    /// The client has left while it waited for more of a body of known length.
+    pub(crate) is_left_waiting: bool,
     /// Reason for which a Bellwether behind this one has ended the request.
     reported: Option<Reason>,
 }
@@ -183,6 +186,7 @@ impl AttemptGuard {
             watch: HangWatch::default(),
             pattern: None,
             awaits_content: false,
+            is_left_waiting: false,
             reported: None,
         }
     }
@@ -507,8 +511,10 @@ impl AttemptGuard {
         };
         let last_response = &self.cluster.endpoints[self.index].state.last_response;
         last_response.record(outcome, now);
-        if self.is_write {
-            last_response.record_write(outcome, self.kind());
+        if self.is_write
+            && let Some(has_failed) = last_response.record_write(outcome, self.kind())
+        {
+            self.cluster.state.diversion.record_write(has_failed, now);
         }
         self.report_sample();
         let outcome = self.outcome_of_trial().unwrap_or(outcome);
@@ -536,6 +542,21 @@ impl AttemptGuard {
                 AttemptOutcome::Ignored
             }
             outcome => outcome,
+        }
+    }
+
+    /// Reports the result to the comparison of near and far endpoints.
+    #[inline(never)]
+    fn compare_zones(&self, is_error: bool, now: Moment) {
+        let outcome = self.outcome();
+        // The time of a request that is still coming is that of its client.
+        let says_something = self.is_sent || is_error;
+        if says_something && self.choice != Choice::Sole && !self.has_failed_before {
+            let is_unfinished = self.is_left_waiting || self.awaits_content || self.watch.is_stalled();
+            let head = if is_unfinished { None } else { self.rtt };
+            let sample = ZoneSample::of(outcome, is_error, head, now.since(self.asked));
+            let load = &self.cluster.endpoints[self.index].state.load;
+            self.cluster.balancer.record(self.index, load, sample, now);
         }
     }
 
@@ -650,6 +671,9 @@ impl Drop for AttemptGuard {
         let is_error =
             outcome == OutcomeLabel::Failure || self.code >= 400 || self.grpc.is_some_and(|code| code != 0);
         endpoint.state.load.record_error(is_error);
+        if self.cluster.balancer.distance(self.index).is_some() {
+            self.compare_zones(is_error, now);
+        }
         if matches!(self.ending, Ending::Switched) {
             endpoint.state.load.count_tunnel(false);
         } else {

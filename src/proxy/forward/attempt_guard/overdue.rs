@@ -127,6 +127,7 @@ impl WaitingAttempt for AttemptGuard {
         if self.is_write {
             let last_response = &self.cluster.endpoints[self.index].state.last_response;
             last_response.record_write(AttemptOutcome::Failure(Origin::Local), self.kind());
+            self.cluster.state.diversion.record_write(true, now);
         }
         let probe = self.probe.take();
         let attempted = self.attempted(AttemptOutcome::Ignored, now);

@@ -11,7 +11,7 @@ use bellwether_core::turn::TimeLimit;
 use super::{Forwarding, LastResult, NextStep, leave_to_fallback};
 use crate::forward::attempt::{self, FailedAttempt, UpstreamResponse};
 use crate::forward::attempt_guard::event_cx;
-use crate::forward::repeat::is_replaced;
+use crate::forward::fallback;
 use crate::forward::retry_advice::{RetryWish, pushback_of, retryable};
 use crate::request::cx::RequestCx;
 use bellwether_cluster::Cluster;
@@ -140,7 +140,9 @@ impl Forwarding<'_> {
         } else if attempt.has_failed() {
             self.record_not_retryable(cx);
         }
-        if response.rest.attempt.has_failed() && is_replaced(self.request, cx, self.head.headers) {
+        if response.rest.attempt.has_failed()
+            && fallback::replaces_response(self.request, cx, self.head.headers)
+        {
             leave_to_fallback(
                 self.request,
                 cx,

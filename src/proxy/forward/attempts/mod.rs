@@ -37,11 +37,11 @@ use crate::forward::attempt::{
 use crate::forward::attempt_guard::request_permit;
 use crate::forward::body::Streaming;
 use crate::forward::hedge::{self, Hedged};
-use crate::forward::repeat::{is_replaced, may_repeat, writes_despite_method};
+use crate::forward::repeat::{may_repeat, writes_despite_method};
 use crate::forward::request_head::{RequestHead, time_limit};
 use crate::forward::response_head::{Forwarded, ResponseWriter};
 use crate::forward::retry_advice::retryable;
-use crate::forward::{copy, shares, sidecar};
+use crate::forward::{copy, fallback, shares, sidecar};
 use crate::leader::GroupRequest;
 use crate::leader::tie::{Tie, while_tied};
 use crate::request::caller::Caller;
@@ -65,6 +65,9 @@ pub(crate) async fn attempts(
 ) -> Result<Forwarded, Reason> {
     let later = LaterClusters::default();
     let mut forwarding = Forwarding::new(request, cx, target, headers)?;
+    if request.route.fallback.is_some() {
+        fallback::divert(request, cx)?;
+    }
     cx.wait_for_service(request.route);
     if forwarding.cluster.leadership.is_some() {
         Box::pin(forwarding.prepare_group(cx)).await?;
@@ -649,7 +652,7 @@ impl<'a> Forwarding<'a> {
         else {
             return Err(self.fail(cx, reason));
         };
-        if is_replaced(self.request, cx, self.head.headers) {
+        if fallback::replaces_response(self.request, cx, self.head.headers) {
             leave_to_fallback(self.request, cx, response, exposure);
             return Err(self.fail(cx, Reason::RetryExhausted));
         }
@@ -804,7 +807,7 @@ fn leave_to_fallback(
     response: UpstreamResponse,
     exposure: Exposure,
 ) {
-    if !request.route.falls_back_to_cluster() {
+    if request.route.fallback_page().is_some() {
         cx.refusal.status = Some(response.head.status).filter(|status| status.as_u16() >= 400);
         cx.refusal.reset = bellwether_message::grpc::GrpcCode::of(&response.head.headers);
     }

@@ -408,13 +408,12 @@ impl Driver {
             (Role::Primary, &mut self.primary, primary),
             (Role::Replica, &mut self.replica, replica),
         ] {
-            if let Some((socket, peer)) = server
-                .as_mut()
-                .filter(|server| !server.waits())
-                .and_then(Server::socket)
-                .zip(self.session.server(role))
+            if let Some(server) = server.as_mut().filter(|server| !server.waits())
+                && let Some((socket, peer)) = server.socket().zip(self.session.server(role))
+                && let Some(count) = socket.read(peer, is_readable, task)
             {
-                has_read |= socket.read(peer, is_readable, task).is_some();
+                has_read = true;
+                server.count_bytes(self.cx.worker.id, Direction::Received, count);
             }
         }
         let count = self.client.read(self.session.client(), client, task);
@@ -432,7 +431,11 @@ impl Driver {
         ] {
             let Some(server) = slot else { continue };
             match (server.waits(), server.socket(), self.session.server(role)) {
-                (false, Some(socket), Some(peer)) => count += socket.write(peer, task),
+                (false, Some(socket), Some(peer)) => {
+                    let written = socket.write(peer, task);
+                    server.count_bytes(self.cx.worker.id, Direction::Sent, written);
+                    count += written;
+                }
                 (_, Some(_), None) => *slot = None,
                 _ => {}
             }

@@ -11,6 +11,7 @@ use super::server::Login;
 use crate::leader::tie::Tie;
 use crate::tcp::Connected;
 use bellwether_cluster::{Cluster, Endpoint};
+use bellwether_telemetry::{Direction, WorkerId};
 
 /// A cluster, the index of one of its endpoints, and the tie to that.
 pub(super) type Found = (Arc<Cluster>, usize, Option<Box<Tie>>);
@@ -73,6 +74,11 @@ impl Server {
             Source::Own { socket, .. } => Some(socket),
             Source::Pool(place) => Some(&mut place.connection.as_mut()?.socket),
         }
+    }
+
+    pub(super) fn count_bytes(&self, worker: WorkerId, direction: Direction, bytes: usize) {
+        self.cluster
+            .count_zone_bytes(self.index, worker, direction, bytes as u64);
     }
 
     pub(super) fn process(&self) -> Option<u32> {

@@ -11,6 +11,7 @@ use bellwether_consistency::group::{
     self, ConsistencyLevel, Coverage, LeaderRouting, Lineage, MemberStatus, Need, Operation, Position,
     RouteTo, RoutingInput, Set,
 };
+use bellwether_core::balance::Distance;
 use bellwether_core::limit::RequestClass;
 use bellwether_core::retry::RetryState;
 use bellwether_core::shed::Priority;
@@ -220,13 +221,14 @@ impl Driver {
                 (index, Some(Box::new(attempt.without_connection())))
             }
             // The limits count connections, and the session needs no new one.
-            Err(NoPick::AtLimit) => (
-                among
-                    .iter()
-                    .nth(worker.rng.borrow_mut().next_u64() as usize % among.len())?
-                    .index(),
-                None,
-            ),
+            Err(NoPick::AtLimit) => {
+                let is_near =
+                    |place: &group::Member| cluster.balancer.distance(place.index()) == Some(Distance::Near);
+                let near: Set = among.iter().filter(is_near).collect();
+                let places = if near.is_empty() { among } else { &near };
+                let chosen = worker.rng.borrow_mut().next_u64() as usize % places.len();
+                (places.iter().nth(chosen)?.index(), None)
+            }
             Err(_) => return None,
         };
         self.change_replica(Some(self.cx.join_pool((cluster, index, None), &self.startup)));

@@ -22,7 +22,7 @@ pub(super) struct Place {
     pub(super) zone: Option<String>,
 }
 
-/// The hint that an endpoint must have to come first.
+/// The hint that an endpoint must have to be near.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Near<'a> {
     Node(&'a str),

@@ -57,7 +57,7 @@ impl ServiceFollower {
         }
     }
 
-    /// Lets the endpoints come first that the slices of a mesh mean for callers on this node or in this zone.
+    /// Marks the endpoints as near that the slices of a mesh mean for callers on this node or in this zone.
     #[must_use]
     pub fn near(self, node: Option<String>, zone: Option<String>) -> Self {
         Self {

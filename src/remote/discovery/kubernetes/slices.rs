@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::event::{DiscoveredEndpoint, MAX_MEMBERS};
-use super::hints::{self, Hints};
+use super::super::event::{DiscoveredEndpoint, MAX_MEMBERS, NEAR_LABEL};
+use super::hints::{self, Hints, Near};
 use super::requests::ObjectMeta;
 use super::service::KubernetesService;
 use super::sidecars::{PodKey, PodSidecars};
@@ -246,19 +246,16 @@ fn union(
             serving.len()
         ));
     }
+    let mut near = None;
     if let Some(sidecars) = sidecars {
         serving.retain(|(address, _, endpoint)| !sidecars.withholds(endpoint.pod().as_ref(), address.port()));
         let ready = serving.iter().filter(|(_, priority, _)| *priority == 0);
         let ready = Vec::from_iter(ready.map(|(.., endpoint)| endpoint.hints.as_deref()));
-        if let Some(near) = hints::nearest(&ready, &sidecars.place) {
-            for (_, priority, endpoint) in &mut serving {
-                *priority += u8::from(*priority > 0 || !near.is_in(endpoint.hints.as_deref()));
-            }
-        }
+        near = hints::nearest(&ready, &sidecars.place);
     }
     let members = serving.into_iter();
     Ok(members
-        .map(|(address, priority, endpoint)| endpoint.member(address, priority, sidecars))
+        .map(|(address, priority, endpoint)| endpoint.member(address, priority, near, sidecars))
         .collect())
 }
 
@@ -401,12 +398,16 @@ impl SliceEndpoint {
         &self,
         address: SocketAddr,
         priority: u8,
+        near: Option<Near<'_>>,
         sidecars: Option<&PodSidecars>,
     ) -> DiscoveredEndpoint {
         let pod = self.target_ref.as_ref().and_then(|pod| pod.name.as_ref());
         // Leases name their holder by its pod, and registries find endpoints by the label `name`.
         let label = pod.map(|pod| ("name".to_owned(), pod.clone()));
-        let mut labels = label.into_iter().collect();
+        let mut labels: BTreeMap<_, _> = label.into_iter().collect();
+        if near.is_some_and(|near| near.is_in(self.hints.as_deref())) {
+            labels.insert(NEAR_LABEL.to_owned(), "true".to_owned());
+        }
         let sidecar = sidecars.map(|sidecars| sidecars.of(self.pod().as_ref(), address.port()));
         if let Some(sidecar) = &sidecar {
             sidecar.label(&mut labels);

@@ -68,6 +68,31 @@ impl Outcomes {
     }
 }
 
+/// The traffic to endpoints whose zone can be compared with that of their caller.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ZoneTraffic {
+    /// All attempts.
+    pub attempts: u64,
+    /// Those that went to another zone.
+    pub crossing_attempts: u64,
+    /// All bytes, in both directions.
+    pub bytes: u64,
+    /// Those that crossed zones.
+    pub crossing_bytes: u64,
+}
+
+impl ZoneTraffic {
+    fn combine(&self, other: &Self, with: fn(u64, u64) -> u64) -> Self {
+        Self {
+            attempts: with(self.attempts, other.attempts),
+            crossing_attempts: with(self.crossing_attempts, other.crossing_attempts),
+            bytes: with(self.bytes, other.bytes),
+            crossing_bytes: with(self.crossing_bytes, other.crossing_bytes),
+        }
+    }
+}
+
 /// Calls with their retries and response times.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -80,6 +105,9 @@ pub struct Counts {
     /// Time to the response head.
     #[serde(skip_serializing_if = "is_default")]
     pub latency: Latency,
+    /// How much of it has crossed zones.
+    #[serde(skip_serializing_if = "is_default")]
+    pub zones: ZoneTraffic,
 }
 
 impl Counts {
@@ -88,6 +116,7 @@ impl Counts {
         self.outcomes.merge(&other.outcomes);
         self.retries = self.retries.saturating_add(other.retries);
         self.latency.merge(&other.latency);
+        self.zones = self.zones.combine(&other.zones, u64::saturating_add);
     }
 
     /// The growth of these totals since an earlier reading.
@@ -104,6 +133,7 @@ impl Counts {
             outcomes: self.outcomes.combine(&before.outcomes, u64::saturating_sub),
             retries: self.retries.saturating_sub(before.retries),
             latency,
+            zones: self.zones.combine(&before.zones, u64::saturating_sub),
         }
     }
 }

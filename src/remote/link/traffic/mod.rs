@@ -11,7 +11,7 @@ pub use bellwether_core::status::is_often_rejected;
 use serde::{Deserialize, Serialize};
 
 pub use self::backlog::Backlog;
-pub use self::counts::{Counts, Latency, Outcomes};
+pub use self::counts::{Counts, Latency, Outcomes, ZoneTraffic};
 pub use self::window::{Activity, ActivityWindow};
 
 /// Greatest number of called ports in a report, and of callers.

@@ -39,6 +39,7 @@ impl World {
         let operations = operations(rng);
         let mut world = Self {
             proxies: *of(rng, &[1, 1, 3]),
+            zones: 1,
             // Not drawn, so that each seed keeps its world.
             policy: match seed % 5 {
                 0 => BalancePolicy::LeastLoaded,

@@ -8,7 +8,7 @@ use super::world::{Crowd, Difference, Event, Kind, Machine, Operation, Shutdown,
 use crate::settings::{Rule, Settings};
 use crate::world::{Fault, OnDisconnect};
 
-const READ: Operation = Operation {
+pub const READ: Operation = Operation {
     method: "GET",
     url: Url::WithId,
     kind: Kind::Ordinary,
@@ -18,16 +18,16 @@ const READ: Operation = Operation {
     cached: 0.0,
     missing: 0.0,
 };
-const HALF_READS: Operation = Operation {
+pub const HALF_READS: Operation = Operation {
     popularity: 0.5,
     ..READ
 };
-const HALF_WRITES: Operation = Operation {
+pub const HALF_WRITES: Operation = Operation {
     method: "POST",
     ..HALF_READS
 };
 
-const MACHINE: Machine = Machine {
+pub const MACHINE: Machine = Machine {
     weight: 1,
     slowness: 1.0,
     distance: 0.0,
@@ -35,7 +35,7 @@ const MACHINE: Machine = Machine {
     quota: None,
 };
 
-const fn crowd(rate: f64) -> Crowd {
+pub const fn crowd(rate: f64) -> Crowd {
     Crowd {
         rate,
         closed_loop: None,
@@ -47,9 +47,10 @@ const fn crowd(rate: f64) -> Crowd {
     }
 }
 
-fn world(machines: &[Machine], operations: &[Operation], rate: f64, event: Event) -> World {
+pub fn world(machines: &[Machine], operations: &[Operation], rate: f64, event: Event) -> World {
     World {
         proxies: 1,
+        zones: 1,
         policy: BalancePolicy::default(),
         has_health_checks: false,
         has_authorization: true,

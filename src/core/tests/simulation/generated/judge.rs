@@ -82,7 +82,7 @@ impl Group {
     }
 
     /// The widest groups come first, so that a report prefers them to a narrower one with the same loss.
-    fn all(world: &World) -> Vec<Self> {
+    pub fn all(world: &World) -> Vec<Self> {
         let is_calm = world.events.iter().all(|event| event.leaves_shares_alone());
         let selections = [
             Operations::All,
@@ -257,7 +257,17 @@ pub fn compare(world: &World, settings: &Settings, seed: u64) -> Comparison {
     compare_groups(world, settings, Group::all(world), seed)
 }
 
-pub fn compare_groups(world: &World, settings: &Settings, mut suspects: Vec<Group>, seed: u64) -> Comparison {
+pub fn compare_groups(world: &World, settings: &Settings, suspects: Vec<Group>, seed: u64) -> Comparison {
+    compare_with(world, [settings, &settings.plain()], suspects, seed)
+}
+
+/// Compares the first of two proxies with the second, which takes the place of the plain one.
+pub fn compare_with(
+    world: &World,
+    proxies: [&Settings; 2],
+    mut suspects: Vec<Group>,
+    seed: u64,
+) -> Comparison {
     let mut seeds = Prng::new(seed);
     let mut runs = Vec::new();
     let (mut long_waits, mut requests, mut has_engaged_overload_protection) = (0, 0, false);
@@ -267,8 +277,7 @@ pub fn compare_groups(world: &World, settings: &Settings, mut suspects: Vec<Grou
         for _ in 0..MOST_REPEATS {
             let seed = seeds.next_u64();
             let traffic = Traffic::draw(world, seed);
-            let plays =
-                [settings.clone(), settings.plain()].map(|settings| world.run(settings, &traffic, seed));
+            let plays = proxies.map(|settings| world.run(settings.clone(), &traffic, seed));
             for (sums, play) in sums.iter_mut().zip(&plays) {
                 count(world, &traffic, play, sums);
             }

@@ -10,6 +10,7 @@ mod judge;
 mod service;
 mod traffic;
 mod world;
+mod zones;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,6 +34,7 @@ impl World {
     fn defaults(&self) -> Settings {
         Settings {
             proxies: self.proxies,
+            zones: self.zones,
             policy: self.policy,
             checks: self.has_health_checks.then(HealthSettings::default),
             ..Settings::all_defaults(self.machines.iter().map(|machine| (machine.weight, 0)).collect())

@@ -10,6 +10,8 @@ use crate::world::{Fault, OnDisconnect};
 #[derive(Debug, Clone)]
 pub struct World {
     pub proxies: usize,
+    /// The first proxy and the first servers are in the first zone, and so on.
+    pub zones: usize,
     pub policy: BalancePolicy,
     pub has_health_checks: bool,
     /// True if each crowd sends its key in an `Authorization` header, rather than where the proxy does not see it.
@@ -202,8 +204,9 @@ impl fmt::Display for World {
         let checks = if self.has_health_checks { "with" } else { "without" };
         writeln!(
             f,
-            "  proxies: {}, {}, {checks} health checks",
+            "  proxies: {}, zones: {}, {}, {checks} health checks",
             self.proxies,
+            self.zones,
             self.policy.name()
         )?;
         for (index, machine) in self.machines.iter().enumerate() {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::arbiter::{Arbiter, Availability, AvailabilityChange, Opinion, OpinionSource};
-use bellwether_core::balance::{Balancer, Load, MemberSpec};
+use bellwether_core::balance::{Balancer, Distance, Load, MemberSpec};
 use bellwether_core::blame::FIRST_LOOK;
 use bellwether_core::breaker::Force;
 use bellwether_core::budget::Budget;
@@ -253,6 +253,8 @@ struct Attempt {
     pattern: Option<RequestPattern>,
     /// The response is a stream, and nothing has followed its head.
     awaits_content: bool,
+    /// Its client has left while it waited for the head or the body.
+    is_left_waiting: bool,
 }
 
 /// An event of the simulation.
@@ -538,10 +540,22 @@ impl Proxy {
                 }
             })
             .collect();
+        let distance = |server: usize| match server * settings.zones / servers.len() == index % settings.zones
+        {
+            true => Distance::Near,
+            false => Distance::Far,
+        };
+        let distances: Vec<_> = (0..servers.len()).map(distance).collect();
         Self {
             index,
-            balancer: Balancer::new(settings.policy, &specs, 1 + index as u64)
-                .with_load_bound((!settings.has(Rule::KeysStay)).then_some(1.25)),
+            balancer: Balancer::zoned(
+                settings.policy,
+                &specs,
+                &distances,
+                Arc::default,
+                1 + index as u64,
+            )
+            .with_load_bound((!settings.has(Rule::KeysStay)).then_some(1.25)),
             breaker: settings
                 .route_breaker
                 .clone()

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bellwether_core::arbiter::OpinionSource;
 use bellwether_core::balance::BalancePolicy;
+use bellwether_core::balance::ZoneSample;
 use bellwether_core::blame::{self, Ending, blame};
 use bellwether_core::breaker::Traits;
 use bellwether_core::ejection::{Conclusion, EjectionCause};
@@ -382,6 +383,7 @@ impl Sim {
             is_correct: false,
             pattern: None,
             awaits_content: false,
+            is_left_waiting: false,
         });
         self.sent[server] += 1;
         let pause = blame::next_look(self.now.since(request.arrived));
@@ -500,7 +502,9 @@ impl Sim {
         attempt.rtt = Some(took);
         attempt.status = status;
         attempt.awaits_content = request.order.is_stream && status == 200;
-        self.proxy.endpoints[attempt.server].load.heard(self.now);
+        let load = &self.proxy.endpoints[attempt.server].load;
+        load.heard(self.now);
+        attempt.watch.answered(load);
         attempt.kind = match status {
             502..=504 => FailureStage::Gateway,
             500.. => FailureStage::ServerError,
@@ -880,6 +884,7 @@ impl Sim {
             if attempt.watch.is_overdue() {
                 attempt.outcome = None;
             }
+            attempt.is_left_waiting = true;
             self.given_up(&mut attempt, Ending::ClientLeft);
             self.close(attempt);
         }
@@ -984,6 +989,7 @@ impl Sim {
         self.report_sample(&mut attempt);
         let outcome_of_trial = self.outcome_of_trial(&attempt);
         let has_lost_client = attempt.awaits_content;
+        let is_unfinished = attempt.is_left_waiting || attempt.awaits_content || attempt.watch.is_stalled();
         let Attempt {
             server,
             started,
@@ -1014,10 +1020,15 @@ impl Sim {
             None if rtt.is_none() && outcome.is_none() => endpoint.load.end_at_least(now.since(started), now),
             None => endpoint.load.end_ignored(),
         }
+        let is_error = status >= 400 || matches!(outcome, Some(AttemptOutcome::Failure(_)));
         if self.settings.has(Rule::QuickErrors) {
-            endpoint
-                .load
-                .record_error(status >= 400 || matches!(outcome, Some(AttemptOutcome::Failure(_))));
+            endpoint.load.record_error(is_error);
+        }
+        if !has_failed_before && self.settings.has(Rule::ZoneComparison) {
+            let outcome = outcome.unwrap_or(AttemptOutcome::Ignored);
+            let head = if is_unfinished { None } else { rtt };
+            let sample = ZoneSample::of(outcome, is_error, head, now.since(started));
+            self.proxy.balancer.record(server, &endpoint.load, sample, now);
         }
         if let Some(rtt) = rtt {
             endpoint.load.record_rest(now.since(started).saturating_sub(rtt));
