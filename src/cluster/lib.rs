@@ -586,9 +586,10 @@ impl pick::Candidates for ClusterCandidates<'_> {
         self.cluster.failures_in_a_row(index)
     }
 
-    fn ejects(&self) -> bool {
+    fn tests_silence(&self) -> bool {
         let settings = self.cluster.settings.outlier.as_ref();
         settings.is_some_and(|settings| settings.mode.enforces())
+            && !self.cluster.state.pages.is_silence_routine(self.now)
     }
 
     fn forecast(&self, index: usize, now: Moment) -> AdmissionForecast {

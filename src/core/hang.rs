@@ -210,6 +210,13 @@ impl HangWatch {
         if is_evidence {
             self.report(attempt, now);
         }
+        let may_be_held = matches!(
+            ending,
+            Ending::ClientLeft | Ending::ClientDeadlineShort | Ending::TimedOut | Ending::AttemptTimedOut
+        );
+        if may_be_held && self.is_overdue() && self.trouble == Trouble::Silence {
+            attempt.load().abandon(attempt.asked());
+        }
     }
 
     /// Takes a body that has not moved for [`HangWatch::patience`].

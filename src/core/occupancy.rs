@@ -159,7 +159,7 @@ const MEMORY: u32 = 256;
 const LASTING: u32 = 16;
 
 /// Covariance of place and delay, relative to their means, below which the waits are too short to be worth a query.
-const LEAST_EFFECT: f32 = 0.08;
+const LEAST_EFFECT: f32 = 0.065;
 
 /// Correlation of place and delay that rules out chance, and the number of standard errors that few samples have to show. A few very
 /// slow requests in a row can give a nearly idle server a correlation of 0.4.

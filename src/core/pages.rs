@@ -17,6 +17,8 @@ const SLOTS: usize = 128;
 const SAMPLE_AFTER: Duration = Duration::from_millis(5);
 /// Time for which a request that was moved in vain is remembered. It costs one request in each real hang.
 const DISTRUST: Duration = Duration::from_secs(3600);
+/// Time for which a late response for a quick page is remembered.
+const ROUTINE: Duration = Duration::from_mins(5);
 /// Number of samples in a row for known pages after which an unknown page stands out.
 const FEW_NEW_PAGES: u32 = 32;
 /// Low bits of a slot, and their largest value: the number of quick responses that must make up for a slow one.
@@ -33,6 +35,8 @@ pub struct QuickPages {
     next_sample: AtomicU64,
     /// End of the time in which no page is trusted to be always quick, in nanoseconds.
     distrusted_until: AtomicU64,
+    /// End of the time in which a silence is routine, in nanoseconds.
+    routine_until: AtomicU64,
     /// Number of samples since the last one for a page that was not known.
     known_in_a_row: AtomicU32,
     /// Allocated with the first response.
@@ -64,6 +68,9 @@ impl QuickPages {
             0
         };
         let known = if took >= LEAST_PATIENCE {
+            if is_known && before & !PAGE == 0 {
+                (self.routine_until).store(now.plus(ROUTINE).as_nanos(), Ordering::Relaxed);
+            }
             let steps = took.div_duration_f32(STEP).ceil() as u32;
             (known & SLOWEST).max(steps.min(SLOWEST >> 4) << 4) | DOUBT
         } else if known & DOUBT > 1 {
@@ -72,6 +79,13 @@ impl QuickPages {
             0
         };
         slot.store(page & PAGE | known, Ordering::Relaxed);
+    }
+
+    /// True if a quick page has lately been served late. Silences then end by themselves, as at servers whose workers are all busy, and a
+    /// request that tests one would only wait there too.
+    #[must_use]
+    pub fn is_silence_routine(&self, now: Moment) -> bool {
+        now.as_nanos() < self.routine_until.load(Ordering::Relaxed)
     }
 
     /// Records that a request for a quick page has had to wait at a second endpoint too.

@@ -94,8 +94,9 @@ pub trait Candidates {
         0
     }
 
-    /// True if a member that hangs is ejected, and its requests are then sent elsewhere.
-    fn ejects(&self) -> bool {
+    /// True if a silent member should get a request as a test: silence is unusual here, and the requests of a member that hangs are
+    /// sent elsewhere once it is ejected.
+    fn tests_silence(&self) -> bool {
         false
     }
 
@@ -631,7 +632,7 @@ impl<C: Candidates> Members for Serving<'_, C> {
     }
 
     fn may_test(&self) -> bool {
-        self.wish.probing == Probing::Freely && self.candidates.ejects()
+        self.wish.probing == Probing::Freely && self.candidates.tests_silence()
     }
 
     fn slow_start(&self, index: usize, now: Moment) -> f32 {

@@ -12,6 +12,9 @@
 //!   next. Without it an endpoint that hangs looks as fast as it was until its first request times out, and a second's
 //!   worth of requests is lost to it. An attempt whose content is still coming waits for its client, not for the endpoint
 //!   ([`Load::unheard`], then [`Load::wait`]).
+//! * *Abandoned*: a quick request that was given up during a silence counts as in flight until the endpoint responds. A frozen server
+//!   would otherwise look idle whenever its clients have left. Only one counts, or the first endpoint to recover from a common stall
+//!   would get all the traffic.
 //! * *Rest*: a count-based average of the time from the head of a response to its end.
 //! * *Success*: a count-based average share of successes, from 1.0, which makes fast failures expensive.
 //! * *Room*: the number of unfinished requests up to which a near endpoint is preferred. It is learned only in a cluster with zones.
@@ -20,7 +23,7 @@
 //! ticks.
 //!
 //! Invariants: an ignored attempt changes nothing but the counts; some seconds after its last sample a value has no effect,
-//! because only traffic can correct it, and it must not keep that traffic away.
+//! because only traffic can correct it, and it must not keep that traffic away. An abandoned request does so for a minute at most.
 
 use std::{
     sync::atomic::{AtomicU32, AtomicU64, Ordering},
@@ -38,6 +41,8 @@ pub struct Load {
     in_flight: AtomicU32,
     /// Number of those that have become tunnels.
     tunnels: AtomicU32,
+    /// 1 if an attempt was [abandoned](Load::abandon) since the last response, and otherwise 0.
+    abandoned: AtomicU32,
     /// Share of successes and its tick; [`FAULTLESS`] at the start.
     success: AtomicU64,
     /// Estimate in seconds as the bits of an `f32` (upper half), and its tick (lower half); `UNKNOWN` before the first
@@ -88,6 +93,7 @@ impl Load {
         Self {
             in_flight: AtomicU32::new(0),
             tunnels: AtomicU32::new(0),
+            abandoned: AtomicU32::new(0),
             success: AtomicU64::new(FAULTLESS),
             estimate: AtomicU64::new(UNKNOWN),
             latest: AtomicU64::new(0),
@@ -163,6 +169,24 @@ impl Load {
         if now.as_nanos() > before.saturating_add(GRAIN) {
             self.quiet_since.store(now.as_nanos(), Ordering::Relaxed);
         }
+        if self.abandoned() != 0 {
+            self.abandoned.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Keeps counting an overdue attempt that was given up, unless the endpoint has responded to another since it was `asked`.
+    pub(crate) fn abandon(&self, asked: Moment) {
+        // Ordering: Relaxed; a pick is a guess anyway.
+        if self.quiet_since.load(Ordering::Relaxed) <= asked.as_nanos() {
+            self.abandoned.store(1, Ordering::Relaxed);
+        }
+    }
+
+    /// Number of abandoned attempts that still count.
+    #[inline]
+    pub(super) fn abandoned(&self) -> u32 {
+        // Ordering: Relaxed; a pick is a guess anyway.
+        self.abandoned.load(Ordering::Relaxed)
     }
 
     /// Records that an attempt stopped waiting without a response: it was given up, or its client is still sending.
@@ -198,6 +222,7 @@ impl Load {
         self.latest.store(0, Ordering::Relaxed);
         self.success.store(FAULTLESS, Ordering::Relaxed);
         self.errors.store(0, Ordering::Relaxed);
+        self.abandoned.store(0, Ordering::Relaxed);
     }
 
     /// Records whether an attempt has ended in an error, also one that is no failure, such as 404.
@@ -408,11 +433,10 @@ impl Load {
         };
     }
 
-    /// Number of attempts in flight apart from tunnels, which are mostly idle and keep no request waiting.
+    /// Number of attempts that are in flight or abandoned, apart from tunnels, which are mostly idle and keep no request waiting.
     pub(super) fn requests(&self) -> u32 {
         // Ordering: Relaxed; a pick is a guess anyway.
-        self.in_flight()
-            .saturating_sub(self.tunnels.load(Ordering::Relaxed))
+        (self.in_flight() + self.abandoned()).saturating_sub(self.tunnels.load(Ordering::Relaxed))
     }
 
     /// Number of attempts that wait for the head of a response.
@@ -453,7 +477,7 @@ impl Load {
     pub(super) fn needs_sample(&self, other: &Self, is_harmless: impl FnOnce() -> bool, now: Moment) -> bool {
         let silence = self.silence(now);
         if silence < SOONEST_SAMPLE {
-            return false;
+            return self.abandoned() != 0 && self.since_picked(now) >= AFTER_ABANDONED;
         }
         let Some(usual) = other.estimate(now, f32::INFINITY) else {
             return false;
@@ -684,6 +708,9 @@ const NEVER_ANSWERED: u32 = 1 << 30;
 /// Shortest time in seconds between two requests that test a silent endpoint. It is above [`FIRST_LOOK`], so that a slow
 /// page can explain the silence first.
 const SOONEST_SAMPLE: f32 = 0.28;
+
+/// Time in seconds after which an endpoint with an abandoned request gets another, although others are idle. Each such sample may be lost.
+const AFTER_ABANDONED: f32 = 60.0;
 
 /// Room for one attempt.
 const ONE_PLACE: u32 = 10;

@@ -376,7 +376,9 @@ impl Balancer {
         };
         let standard = typical.get(tier, members, now, rng);
         let comparison = Comparison::new(tier, slot, requests, members, standard, now);
-        let rivals = (reports.iter().filter(|(index, _)| *index != first))
+        // A server's proxy stops counting a request when its client leaves, so a frozen server reports hardly any.
+        let is_rival = |index: usize| index != first && members.load(index).abandoned() == 0;
+        let rivals = (reports.iter().filter(|(index, _)| is_rival(*index)))
             .filter_map(|&(index, requests)| Some((tier.slot_of(index)?, requests)));
         let cost = |load: &Load, requests, limit| comparison.cost(load, requests, limit);
         tier.member(tier.challenge(slot, comparison.limit(), rivals, members, now, cost))

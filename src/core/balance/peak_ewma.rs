@@ -135,7 +135,7 @@ impl Standard {
         // Of equally busy endpoints, the one that has worked longest is free first, unless its request is already overdue.
         let tie = match requests {
             0.0 => 0.0,
-            _ if load.silence(now) > self.time => 0.5,
+            _ if load.silence(now) > self.time || load.abandoned() != 0 => 0.5,
             _ => 0.25 * (1.0 - load.since_picked(now) / self.time).max(0.0),
         };
         requests + 1.0 + tie

@@ -215,6 +215,11 @@ fn queries_also_begin_for_steady_or_very_uneven_requests() {
         };
         assert!(against_least_connections(service, BalancePolicy::LeastLoaded) < 0.8);
     }
+    let few_callers = Service {
+        sigma: 0.28,
+        ..service(8, 2, 0.8)
+    };
+    assert!(against_least_connections(few_callers, BalancePolicy::LeastLoaded) < 0.9);
 }
 
 #[test]

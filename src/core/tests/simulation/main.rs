@@ -26,6 +26,7 @@
 #![allow(unreachable_pub, reason = "one binary; nothing is public")]
 #![cfg(not(loom))]
 
+mod callers;
 mod client;
 mod costs;
 mod generated;

@@ -450,9 +450,11 @@ impl Candidates for View<'_> {
         self.sim.settings.without == Some(Rule::LastOneFails)
     }
 
-    fn ejects(&self) -> bool {
+    fn tests_silence(&self) -> bool {
         let settings = &self.sim.settings;
-        settings.has(Rule::Floor) && settings.outlier.is_some_and(|outlier| outlier.mode.enforces())
+        settings.has(Rule::Floor)
+            && settings.outlier.is_some_and(|outlier| outlier.mode.enforces())
+            && !self.sim.proxy.pages.is_silence_routine(self.sim.now)
     }
 
     fn try_trial(&self, index: usize, now: Moment) -> Option<Rights> {
