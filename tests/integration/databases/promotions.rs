@@ -46,6 +46,7 @@ async fn postgresql_keeps_the_writes_beside_a_promoted_replica_unless_the_whole_
     let cautious = proxy(&site.config(EVENTUAL, "preset: postgres, user: watcher, password: secret")).await;
     for proxy in [&watching, &cautious] {
         reads_go_to(proxy, "/", "drill").await;
+        reads_go_to(proxy, "/", "successor").await;
     }
     drill.promote();
     for proxy in [&watching, &cautious] {
@@ -119,6 +120,27 @@ async fn a_promoted_redis_succeeds_a_leader_that_went_on_only_if_it_lacks_no_wri
         }
         writes_move_to(&proxy, "b").await;
     }
+}
+
+#[tokio::test]
+async fn a_redis_that_was_promoted_twice_still_succeeds_the_leader() {
+    let ([primary, replica], [a, b]) = pair().await;
+    primary.ask(&["config", "set", "repl-ping-replica-period", "3600"]);
+    let site = Site::new(&[("a", a), ("b", b)]);
+    let proxy = proxy(&site.config(EVENTUAL, REDIS)).await;
+    primary.ask(&["set", "a", "1"]);
+    eventually("it is replicated", || replica.ask(&["get", "a"]) == "1").await;
+    reads_go_to(&proxy, "/", "b").await;
+    replica.ask(&["replicaof", "no", "one"]);
+    explains(&proxy, BESIDE).await;
+    // This is how operators make Redis read-only. After the next promotion, it no longer names the leader's history.
+    replica.ask(&["replicaof", "127.0.0.1", &free().port().to_string()]);
+    asked_again(&proxy).await;
+    replica.ask(&["replicaof", "no", "one"]);
+    asked_again(&proxy).await;
+    writes_go_to(&proxy, "a").await;
+    drop(primary);
+    writes_move_to(&proxy, "b").await;
 }
 
 #[tokio::test]

@@ -73,6 +73,17 @@ pub(super) async fn sleeps(server: &Postgres, client: &Client) {
     .await;
 }
 
+/// Waits until `other` gets the connection on which `one` has run a statement. It never would if that pinned the session. One try can
+/// fail, because the pool may be replacing a connection, or still have a second one from an earlier pin.
+async fn hands_over_after(statement: &str, one: &Client, other: &Client) {
+    eventually_async(statement, || async {
+        let process = one.query(PROCESS).await;
+        one.query(statement).await;
+        other.query(PROCESS).await == process
+    })
+    .await;
+}
+
 #[tokio::test]
 async fn a_session_keeps_what_it_has_and_the_next_finds_none_of_it() {
     let (primary, _replica, proxy) = pooled("pool: 1", SCHEMA).await;
@@ -115,7 +126,7 @@ async fn a_session_keeps_what_it_has_and_the_next_finds_none_of_it() {
         assert_eq!(other.query("wrong").await, "ERROR 42601");
         assert_eq!(other.query(STATE).await, clean, "{statement}");
         assert_eq!(one.query(STATE).await, direct.query(STATE).await, "{statement}");
-        assert_eq!(one.query(PROCESS).await, other.query(PROCESS).await);
+        hands_over_after("select 1", &one, &other).await;
     }
     // The server has reported this value already, but to the other client.
     other.query("set timezone = 'Cuba'").await;
@@ -144,9 +155,7 @@ async fn a_session_keeps_what_it_has_and_the_next_finds_none_of_it() {
         "begin; insert into jobs default values; commit",
         "insert into t values (1)",
     ] {
-        let process = one.query(PROCESS).await;
-        one.query(insert).await;
-        assert_eq!(other.query(PROCESS).await, process, "{insert}");
+        hands_over_after(insert, &one, &other).await;
     }
 }
 

@@ -73,6 +73,12 @@ impl Postgres {
             this.install(&issued.key, "server.key");
             this.options.push("--ssl=on".to_owned());
         }
+        // A checkpoint, such as that of the next backup, would remove the WAL of a replica that has not connected yet.
+        let kept = match this.version() {
+            13.. => "--wal_keep_size=128MB",
+            _ => "--wal_keep_segments=8",
+        };
+        this.options.push(kept.to_owned());
         this.port = super::redis::free().port();
         this.start_again().await;
         this.sql("alter user test password 'p@ss'");

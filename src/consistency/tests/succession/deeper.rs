@@ -2,6 +2,7 @@
 
 use std::sync::mpsc;
 
+use bellwether_consistency::group::succession::Rule;
 use stateright::{Checker as _, HasDiscoveries, Model as _};
 
 use crate::Action::{self, Probed, Unseen};
@@ -10,7 +11,7 @@ use crate::world::Event::{
     StartProxy, Upgrade, Write,
 };
 use crate::world::System::{self, Http, MariaDb, Postgres, Redis};
-use crate::{Cluster, twins};
+use crate::{Cluster, Control, NO_SILENT_LOSS, twins};
 
 type Case = (System, [Action; 4]);
 
@@ -110,9 +111,13 @@ fn no_proxy_can_tell_a_clone_of_a_drills_copy_from_a_second_promoted_replica() {
 
 #[test]
 fn the_search_finds_no_twin_for_a_violation_that_could_be_avoided() {
-    let case = unproved(1, 2)[0];
-    assert!(broken_by(case).is_some());
-    assert_eq!(twins::find(case.0, &case.1), None);
+    let careless = || Cluster {
+        control: Some(Control::Without(Rule::NoLoss)),
+        only: Some(NO_SILENT_LOSS),
+        ..Cluster::new(MariaDb, 3)
+    };
+    let (_, history) = careless().check().expect("it loses writes without that rule");
+    assert_eq!(twins::find_in(&careless(), &history), None, "{history:?}");
 }
 
 #[test]

@@ -32,21 +32,25 @@ pub(crate) fn replay(model: &Cluster, history: &[Action]) -> Vec<State> {
 
 /// Finds a history that breaks no property, looks the same as this one to the proxy that has failed, and needs another leader.
 pub(crate) fn find(system: System, history: &[Action]) -> Option<Vec<Action>> {
-    let model = Cluster::new(system, history.len());
-    let original = replay(&model, history);
+    find_in(&Cluster::new(system, history.len()), history)
+}
+
+/// The same for a model that may do without a rule.
+pub(crate) fn find_in(model: &Cluster, history: &[Action]) -> Option<Vec<Action>> {
+    let original = replay(model, history);
     let [first, .., before, end] = &original[..] else {
         return None;
     };
     if end.truth.broken? == PROXIES_AGREE {
-        return find_for_new_proxy(&model, history);
+        return find_for_new_proxy(model, history);
     }
     // Whatever a proxy chooses after seeing this, the judge must object in one of the two histories.
-    let allowed = allowed_choices(&model, before, end);
+    let allowed = allowed_choices(model, before, end);
     let contradicts = |before: &State, end: &State| {
-        (allowed_choices(&model, before, end).iter()).all(|choice| !allowed.contains(choice))
+        (allowed_choices(model, before, end).iter()).all(|choice| !allowed.contains(choice))
     };
     imitate(
-        &model,
+        model,
         first,
         &original[1..],
         |state| Some(&state.watching),
