@@ -104,6 +104,8 @@ struct ZoneView {
     clusters_kept: Vec<String>,
     /// Clusters whose leader is in the zone, and goes on getting their writes.
     leaders_kept: Vec<String>,
+    /// Clusters with sticky sessions, whose present clients stay in the zone.
+    sessions_kept: Vec<String>,
     #[serde(flatten)]
     running: Running,
 }
@@ -123,6 +125,7 @@ pub(super) async fn show(State(context): State<Arc<AdminContext>>, Path(zone): P
         drain: context.kept.zone_drains.get(&zone),
         clusters_kept: names(&Cluster::refuses_zone_drain),
         leaders_kept: names(&|cluster| leader(cluster, now).is_some_and(|leader| leader.is_in(&[&zone]))),
+        sessions_kept: names(&|cluster| cluster.settings.sticky.is_some()),
         running,
         zone: zone.clone(),
     })

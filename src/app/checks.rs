@@ -6,6 +6,7 @@
 //! by a reload is ignored.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bellwether_core::arbiter::{Opinion, OpinionSource};
@@ -123,9 +124,16 @@ impl Checker {
                 .metrics
                 .health_checked(WorkerId::CONTROL, Label::from(result));
             cluster.record_check(index, result, began, unknown_since.unwrap_or(event_cx.now));
+            if result != CheckResult::Cancelled {
+                // Ordering: Relaxed; a lone value.
+                (self.state.rejects_check).store(outcome.is_rejection(), Ordering::Relaxed);
+            }
             match result {
                 CheckResult::Passed => {
-                    cluster.state.diversion.record_pass(self.fingerprint);
+                    cluster
+                        .state
+                        .diversion
+                        .record_pass(self.fingerprint, event_cx.now);
                     cluster.is_alive(index, event_cx);
                 }
                 CheckResult::Failed(CheckFailure::Refused) => {

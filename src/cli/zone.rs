@@ -50,9 +50,11 @@ enum ZoneVerb {
 
 /// What a drain leaves in the zone.
 #[derive(Deserialize)]
+#[expect(clippy::struct_field_names, reason = "the names in the API")]
 struct Kept {
     clusters_kept: Vec<String>,
     leaders_kept: Vec<String>,
+    sessions_kept: Vec<String>,
 }
 
 /// Runs `zone`.
@@ -102,6 +104,11 @@ impl ZoneArgs {
             lines.push(format!(
                 "  = note: the leader of {cluster} is in it, and keeps getting the writes; see `bellwether leader {}`",
                 shell_word(cluster)
+            ));
+        }
+        for cluster in &kept.sessions_kept {
+            lines.push(format!(
+                "  = note: clients of {cluster} with a sticky session stay in it until their cookie expires, and --wait does not wait for that"
             ));
         }
         Ok(lines.join("\n") + "\n")

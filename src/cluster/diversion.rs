@@ -1,5 +1,7 @@
 //! The state of a cluster as far as fallbacks depend on it: whether it is down, healthy, or still serving in panic mode.
 
+use std::sync::atomic::Ordering;
+
 use bellwether_core::arbiter::Opinion;
 use bellwether_core::diversion::DiversionGrounds;
 use bellwether_core::health::{Checks, HealthVerdict};
@@ -13,6 +15,12 @@ use super::{Cluster, Endpoint};
 impl Endpoint {
     fn check_verdict(&self) -> Option<HealthVerdict> {
         self.state.checks.lock().as_ref().map(Checks::verdict)
+    }
+
+    /// True if it fails its check, other than by rejecting it. A server that does not know the check may well be working.
+    fn is_found_sick(&self) -> bool {
+        // Ordering: Relaxed; a lone value.
+        self.check_verdict() == Some(HealthVerdict::Down) && !self.state.rejects_check.load(Ordering::Relaxed)
     }
 
     /// False if the endpoint was removed on purpose, so that not even panic mode uses it.
@@ -49,7 +57,7 @@ impl Cluster {
             .peekable();
         listed.peek()?;
         listed
-            .all(|endpoint| endpoint.check_verdict() == Some(HealthVerdict::Down))
+            .all(Endpoint::is_found_sick)
             .then(|| self.state.diversion.grounds())?
     }
 

@@ -48,6 +48,19 @@ pub enum Reachability {
     TimesOut,
 }
 
+/// Whether an attempt has failed, if its outcome tells. A 429 says nothing about the endpoint, whereas a 503 is a failure even with
+/// `Retry-After`.
+#[must_use]
+#[inline]
+pub fn has_failed(outcome: AttemptOutcome, kind: impl FnOnce() -> FailureStage) -> Option<bool> {
+    match outcome {
+        AttemptOutcome::Success | AttemptOutcome::Slow => Some(false),
+        AttemptOutcome::Failure(_) => Some(true),
+        AttemptOutcome::Pushback(_) => (kind() == FailureStage::Gateway).then_some(true),
+        AttemptOutcome::Ignored => None,
+    }
+}
+
 impl LastResponse {
     /// Times of an endpoint that never got a request.
     #[must_use]
@@ -82,19 +95,11 @@ impl LastResponse {
         }
     }
 
-    /// Records the outcome of a write. A 429 says nothing about the endpoint, whereas a 503 is a failure even with `Retry-After`.
-    /// Returns whether the write has failed, if the outcome tells.
-    pub fn record_write(&self, outcome: AttemptOutcome, kind: FailureStage) -> Option<bool> {
-        let has_failed = match outcome {
-            AttemptOutcome::Success | AttemptOutcome::Slow => false,
-            AttemptOutcome::Failure(_) => true,
-            AttemptOutcome::Pushback(_) if kind == FailureStage::Gateway => true,
-            AttemptOutcome::Pushback(_) | AttemptOutcome::Ignored => return None,
-        };
+    /// Records whether a write has [failed](has_failed).
+    pub fn record_write(&self, has_failed: bool) {
         if self.has_failed_write() != has_failed {
             self.has_failed_write.store(has_failed, Ordering::Relaxed);
         }
-        Some(has_failed)
     }
 
     /// True if the latest write has failed.

@@ -231,6 +231,23 @@ async fn a_zone_that_is_drained_by_the_setting_serves_when_nothing_else_does() {
         responders(&proxy, "POST").await == "a"
     })
     .await;
+    eventually_async("the status says so, and nothing of panic mode", || async {
+        responders(&proxy, "POST").await;
+        let overview = proxy.admin_get("/api/v1/overview").await.text();
+        overview.contains("Sends the traffic to a drained zone") && !overview.contains("Panic mode is")
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_drain_says_that_sticky_clients_stay() {
+    let [a, b] = ["a", "b"].map(Upstream::named);
+    let proxy = in_zone_a(&config(&[(&a, "zone: a"), (&b, "zone: b")], "    sticky: true\n")).await;
+    let printed = zone(&proxy, "a drain", 0).await;
+    assert!(
+        printed.contains("clients of app with a sticky session stay"),
+        "{printed}"
+    );
 }
 
 #[tokio::test]

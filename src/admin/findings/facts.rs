@@ -94,6 +94,8 @@ pub(crate) struct ClusterFacts {
     pub(crate) hang: Option<Hang>,
     /// True if only endpoints of a lower priority work.
     pub(crate) uses_standby: bool,
+    /// True if a drained zone serves, because no other endpoint does.
+    pub(crate) uses_drained_zone: bool,
     /// True if so few endpoints are available that the panic settings apply.
     pub(crate) is_in_panic: bool,
     /// Leadership, unless a leader takes writes.

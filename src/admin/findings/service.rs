@@ -390,6 +390,9 @@ pub(super) fn endpoints_out(cluster: &ClusterFacts) -> Option<Finding> {
     let due_for = troubled.iter().map(|endpoint| endpoint.test_due_for).max()?;
     let until = troubled.iter().filter_map(|endpoint| endpoint.next_test).min();
     let does = match (cluster.endpoints.saturating_sub(troubled.len()), until) {
+        _ if cluster.uses_drained_zone => {
+            "Sends the traffic to a drained zone, because no other endpoint is left.".to_owned()
+        }
         _ if cluster.is_in_panic => {
             "Has entered panic mode, because too few endpoints are healthy to route by health alone."
                 .to_owned()

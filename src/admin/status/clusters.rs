@@ -147,13 +147,6 @@ pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) ->
             leader,
             ..ClusterFacts::default()
         };
-        // A drained zone is the last resort, and the service is not down while it serves.
-        facts.succeeds = cluster.endpoints.iter().any(|endpoint| {
-            endpoint.is_in_drained_zone()
-                && endpoint.state.last_response.answered_within(RECENT, now)
-                && endpoint.metrics.recent.counts().successes_in_row > 0
-                && cluster.metrics.is_in_panic()
-        });
         let mut working = BTreeSet::new();
         let listed = || cluster.endpoints.iter().filter(|endpoint| !is_drained(endpoint));
         for endpoint in listed() {
@@ -183,6 +176,16 @@ pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) ->
                 state.troubles.insert(endpoint.state.id, shown);
             }
             facts.troubled.push(troubled);
+        }
+        // A drained zone is the last resort, and the service is not down while it serves.
+        let serves = |endpoint: &Endpoint| {
+            endpoint.is_in_drained_zone()
+                && endpoint.state.last_response.answered_within(RECENT, now)
+                && endpoint.metrics.recent.counts().successes_in_row > 0
+        };
+        if working.is_empty() && !usage.has_failing_route && cluster.endpoints.iter().any(serves) {
+            (facts.uses_drained_zone, facts.succeeds) = (true, true);
+            (state.panic_reach).insert(Arc::clone(&cluster.name), PanicReach::Nobody);
         }
         facts.uses_standby = working.first().copied() > listed().map(|endpoint| endpoint.priority).min();
         all.push(facts);

@@ -34,6 +34,11 @@ impl CheckOutcome {
         evidence.strip_prefix("status ")?.parse().ok()
     }
 
+    /// True for a redirect or a client error, as for a wrong path, a missing login or a rate limit.
+    pub fn is_rejection(&self) -> bool {
+        matches!(self, Self::Unexpected(what) if matches!(Self::status_in(what), Some(300..500)))
+    }
+
     /// Consequence for the endpoint's health.
     pub const fn result(&self) -> CheckResult {
         match self {

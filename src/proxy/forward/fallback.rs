@@ -7,6 +7,9 @@
 //! Invariants: a request that may have been executed is sent to another cluster only if it may be sent twice; by default, a write
 //! is not sent there while its own cluster serves; no request is sent there while an operator holds its breaker open.
 
+use std::sync::Arc;
+
+use bellwether_cluster::Cluster;
 use bellwether_core::status::Harm;
 use bellwether_core::{Moment, Reason};
 use bytes::Bytes;
@@ -36,12 +39,15 @@ pub(crate) fn divert(request: &Request<'_>, cx: &mut RequestCx) -> Result<(), Re
         return Ok(());
     };
     let snapshot = &request.view.snapshot;
-    if snapshot.diversion(request.route, id).is_none() || !cx.replay.is_repeatable() {
+    let Some((fallback, _)) = (snapshot.diversion(request.route, id)).filter(|_| cx.replay.is_repeatable())
+    else {
         return Ok(());
-    }
+    };
     let is_write = cx.operation() == Operation::Write;
     let now = cx.worker.tools.wheel.recent();
-    if !(snapshot.cluster(id)).is_some_and(|cluster| cluster.state.diversion.divert(is_write, now)) {
+    let diverts =
+        |cluster: &Arc<Cluster>| (cluster.state.diversion).divert(&fallback.state.diversion, is_write, now);
+    if !snapshot.cluster(id).is_some_and(diverts) {
         return Ok(());
     }
     cx.upstream.turned_away = Some(TurnedAway::Diverted);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bellwether_core::balance::ZoneSample;
 use bellwether_core::breaker::Permit;
 use bellwether_core::ejection::Probe;
-use bellwether_core::{AttemptOutcome, Moment, Origin, Reason, outlier};
+use bellwether_core::{AttemptOutcome, Moment, Origin, Reason, last_response, outlier};
 
 use crate::worker::Worker;
 use bellwether_cluster::connect::ConnectError;
@@ -112,7 +112,9 @@ impl Attempt {
             self.cluster.balancer.record(self.index, &state.load, sample, now);
         }
         state.last_response.record(outcome, now);
-        state.last_response.record_write(outcome, kind);
+        if let Some(has_failed) = last_response::has_failed(outcome, || kind) {
+            state.last_response.record_write(has_failed);
+        }
         let attempted = Attempted {
             outcome,
             kind,

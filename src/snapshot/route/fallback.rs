@@ -167,13 +167,15 @@ impl Snapshot {
 
     /// The fallback cluster that gets the route's requests for the cluster `from` without an attempt there, and the reason for that.
     pub fn diversion(&self, route: &Route, from: ClusterId) -> Option<(&Arc<Cluster>, DiversionGrounds)> {
-        let grounds = self.cluster(from)?.diversion_grounds()?;
+        let main = self.cluster(from)?;
+        let grounds = main.diversion_grounds()?;
         // Copied writes do not take the way of other requests, and reads have to stay with them.
         let is_replicated = matches!(route.action, Action::Forward(Target::Replicated(_)));
         if is_replicated || self.is_held_open(route, Some(from), None) {
             return None;
         }
-        Some((self.healthy_fallback(route, Reason::NoEndpoint)?, grounds))
+        let fallback = self.healthy_fallback(route, Reason::NoEndpoint)?;
+        (!main.state.diversion.does_better_than(&fallback.state.diversion)).then_some((fallback, grounds))
     }
 
     /// True if an operator holds a breaker open that stops such a request. Whatever is not known about the request yet counts against it.

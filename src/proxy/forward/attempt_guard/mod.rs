@@ -18,7 +18,7 @@ use bellwether_core::breaker::Permit;
 use bellwether_core::ejection::Probe;
 use bellwether_core::hang::HangWatch;
 use bellwether_core::heartbeat::ReportedState;
-use bellwether_core::last_response::Reachability;
+use bellwether_core::last_response::{Reachability, has_failed};
 use bellwether_core::outlier::{Choice, RequestPattern};
 use bellwether_core::turn::Upload;
 use bellwether_core::written::{Key, WrittenKeys};
@@ -511,10 +511,8 @@ impl AttemptGuard {
         };
         let last_response = &self.cluster.endpoints[self.index].state.last_response;
         last_response.record(outcome, now);
-        if self.is_write
-            && let Some(has_failed) = last_response.record_write(outcome, self.kind())
-        {
-            self.cluster.state.diversion.record_write(has_failed, now);
+        if let Some(has_failed) = has_failed(outcome, || self.kind()) {
+            self.record_result(has_failed, now);
         }
         self.report_sample();
         let outcome = self.outcome_of_trial().unwrap_or(outcome);
@@ -529,6 +527,15 @@ impl AttemptGuard {
         if has_lost_client {
             self.cluster.endpoints[self.index].state.ejection.end_trials();
         }
+    }
+
+    /// Records the result for the choice between main endpoints and their backups or fallback.
+    #[inline]
+    fn record_result(&self, has_failed: bool, now: Moment) {
+        if self.is_write {
+            (self.cluster.endpoints[self.index].state.last_response).record_write(has_failed);
+        }
+        (self.cluster.state.diversion).record(self.is_write, has_failed, now);
     }
 
     /// Outcome for the balancer. A request that fails again is ignored: an endpoint that gets the

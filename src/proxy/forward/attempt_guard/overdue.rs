@@ -8,7 +8,7 @@ use bellwether_core::ejection::Ejection;
 use bellwether_core::hang::{HangWatch, WaitingAttempt};
 use bellwether_core::outlier::{Choice, Trouble};
 use bellwether_core::pages::QuickPages;
-use bellwether_core::{AttemptOutcome, Moment, Origin};
+use bellwether_core::{AttemptOutcome, Moment};
 
 use super::AttemptGuard;
 use crate::request::cx::RequestCx;
@@ -125,9 +125,7 @@ impl WaitingAttempt for AttemptGuard {
     #[cold]
     fn report_overdue(&mut self, trouble: Trouble, now: Moment) {
         if self.is_write {
-            let last_response = &self.cluster.endpoints[self.index].state.last_response;
-            last_response.record_write(AttemptOutcome::Failure(Origin::Local), self.kind());
-            self.cluster.state.diversion.record_write(true, now);
+            self.record_result(true, now);
         }
         let probe = self.probe.take();
         let attempted = self.attempted(AttemptOutcome::Ignored, now);
