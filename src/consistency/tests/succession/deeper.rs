@@ -77,6 +77,13 @@ fn unproved(a: usize, b: usize) -> Vec<Case> {
     // The leader is rebuilt from a drill's copy and promoted between two probes. It keeps the writes with its later timeline.
     let mut cases = vec![(Postgres, [Probed(Promote(a)), Unseen(Follow(0, a)), Probed(Promote(0)), Probed(Follow(b, a))])];
     cases.extend(clone_and_second_promotion(a, b).map(|[clone, _]| clone));
+    // Redis is promoted and made read-only between two probes. After the next promotion, nothing names the leader's history.
+    cases.extend([Demote(0), Crash(0), Stall(0)].map(|loss| (Redis, [Unseen(Promote(a)), Probed(Demote(a)), Probed(Promote(a)), Probed(loss)])));
+    // A replica joins an emptied leader and leads between two probes, so its position has gone back. Trusting such a server
+    // would lose writes, as in `RestartEmpty(0), Restore(a), Write, Crash(0)`.
+    for start in [RestartEmpty(a), Restore(a), RestartWritable(a), Promote(a)] {
+        cases.extend([Demote(0), Follow(0, a)].map(|loss| (Http, [Probed(RestartEmpty(0)), Unseen(Follow(a, 0)), Probed(start), Probed(loss)])));
+    }
     cases
 }
 

@@ -192,8 +192,8 @@ fn steps_to(target: &State, from: &State) -> Vec<Vec<Event>> {
     let mut found = Vec::new();
     let mut open = VecDeque::from([(from.truth.world.clone(), Vec::<Event>::new())]);
     while let Some((world, unseen)) = open.pop_front() {
-        // No probe shows the last writes before the leader is lost.
-        let may_write = unseen.is_empty() && world.responds_as_primary(from.truth.last_leader);
+        // Writes go on between two probes, also if the leader is about to be lost or has just restarted.
+        let may_write = world.responds_as_primary(from.truth.last_leader);
         for event in events_for_twins(&world)
             .into_iter()
             .chain(may_write.then_some(Event::Write))
