@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use crate::balance::Load;
-use crate::blame::{Ending, patience};
+use crate::blame::{Ending, is_far_longer, patience};
 use crate::ejection::Ejection;
 use crate::moment::Moment;
 use crate::operation::OperationId;
@@ -214,7 +214,13 @@ impl HangWatch {
             ending,
             Ending::ClientLeft | Ending::ClientDeadlineShort | Ending::TimedOut | Ending::AttemptTimedOut
         );
-        if may_be_held && self.is_overdue() && self.trouble == Trouble::Silence {
+        // Deadlines between services can be shorter than any patience.
+        let is_late = || {
+            self.is_overdue()
+                || (self.patience(attempt, now).is_some()
+                    && is_far_longer(waited, attempt.usual_response_time(now)))
+        };
+        if may_be_held && self.trouble == Trouble::Silence && is_late() {
             attempt.load().abandon(attempt.asked());
         }
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::{DatabaseFacts, Exclusion, Mode, Origin, Standing};
 use crate::group::position::PositionType;
 use crate::group::{
-    Effect, Epoch, EpochKind, GroupEvent, GroupSettings, GroupState, Lineage, Member, Observation, ObservationSource,
-    Position, Role,
+    Effect, Epoch, EpochKind, GroupEvent, GroupSettings, GroupState, Lineage, Member, Observation,
+    ObservationSource, Position, Role,
 };
 use bellwether_core::moment::Moment;
 

@@ -88,6 +88,21 @@ fn a_frozen_server_does_not_look_idle_when_its_clients_have_left() {
 }
 
 #[test]
+fn that_also_holds_if_clients_leave_before_a_response_is_overdue() {
+    let mut service = with_impatient_clients("POST", 75.0);
+    service.order.leaves = Some(Duration::from_millis(400));
+    service.work = |_| 0.03;
+    for seed in 0..SEEDS {
+        let (mut play, _) = service.start(seed, |settings| settings.proxies = 1);
+        play.run_until(15.0);
+        play.sim.set_fault(0, Fault::Hanging);
+        play.finish();
+        let lost = play.visits.iter().filter(|visit| !visit.last.is_correct).count();
+        assert!((1..=3).contains(&lost), "seed {seed}: {lost}");
+    }
+}
+
+#[test]
 fn a_server_that_was_frozen_gets_its_share_again() {
     for seed in 0..SEEDS {
         let (mut play, _) = with_impatient_clients("POST", 150.0).start(seed, |_| ());
