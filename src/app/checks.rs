@@ -6,7 +6,6 @@
 //! by a reload is ignored.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bellwether_core::arbiter::{Opinion, OpinionSource};
@@ -124,9 +123,8 @@ impl Checker {
                 .metrics
                 .health_checked(WorkerId::CONTROL, Label::from(result));
             cluster.record_check(index, result, began, unknown_since.unwrap_or(event_cx.now));
-            if result != CheckResult::Cancelled {
-                // Ordering: Relaxed; a lone value.
-                (self.state.rejects_check).store(outcome.is_rejection(), Ordering::Relaxed);
+            if let Some(failure) = outcome.failure() {
+                cluster.state.diversion.record_failed_check(failure);
             }
             match result {
                 CheckResult::Passed => {

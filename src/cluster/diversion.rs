@@ -1,7 +1,5 @@
 //! The state of a cluster as far as fallbacks depend on it: whether it is down, healthy, or still serving in panic mode.
 
-use std::sync::atomic::Ordering;
-
 use bellwether_core::arbiter::Opinion;
 use bellwether_core::diversion::DiversionGrounds;
 use bellwether_core::health::{Checks, HealthVerdict};
@@ -17,19 +15,13 @@ impl Endpoint {
         self.state.checks.lock().as_ref().map(Checks::verdict)
     }
 
-    /// True if it fails its check, other than by rejecting it. A server that does not know the check may well be working.
-    fn is_found_sick(&self) -> bool {
-        // Ordering: Relaxed; a lone value.
-        self.check_verdict() == Some(HealthVerdict::Down) && !self.state.rejects_check.load(Ordering::Relaxed)
-    }
-
     /// False if the endpoint was removed on purpose, so that not even panic mode uses it.
-    fn is_listed(&self) -> bool {
+    pub(super) fn is_listed(&self) -> bool {
         self.weight > 0 && !panic::is_taken_out(self.state.availability())
     }
 
     /// True if an endpoint that is out of rotation still responds, to its check or to requests. It may then serve reads in panic mode.
-    fn still_responds(&self) -> bool {
+    pub(super) fn still_responds(&self) -> bool {
         let last_response = &self.state.last_response;
         let grounds = self.state.arbiter.grounds();
         let mut objections = (grounds.iter().map(|(_, ground)| ground))
@@ -57,14 +49,15 @@ impl Cluster {
             .peekable();
         listed.peek()?;
         listed
-            .all(Endpoint::is_found_sick)
+            .all(|endpoint| endpoint.check_verdict() == Some(HealthVerdict::Down))
             .then(|| self.state.diversion.grounds())?
     }
 
-    /// True if an endpoint is in rotation, accepts connections and passes a health check.
+    /// True if an endpoint is in rotation and passes a health check. A refused connection does not count, because an idle standby
+    /// gets no request that would show its return.
     pub fn is_proven_healthy(&self) -> bool {
         (self.endpoints.iter())
-            .any(|endpoint| endpoint.is_serving() && endpoint.check_verdict() == Some(HealthVerdict::Up))
+            .any(|endpoint| endpoint.is_usable() && endpoint.check_verdict() == Some(HealthVerdict::Up))
     }
 
     /// True if reads may be served here, by an endpoint in rotation or in panic mode. They would not find a write that went elsewhere.

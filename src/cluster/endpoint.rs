@@ -114,8 +114,6 @@ pub struct EndpointState {
     pub(super) standby: Standby,
     /// True while health checks pass over HTTP/2, after the endpoint has refused one over HTTP/1.1.
     pub checks_need_http2: AtomicBool,
-    /// True if the latest check [was rejected](crate::probe::CheckOutcome::is_rejection).
-    pub rejects_check: AtomicBool,
     /// Heartbeats and response headers in which the endpoint reported its own state.
     pub beats: LazyLock<Box<Mutex<Beats>>>,
     /// Detector of missing signs of life.
@@ -227,7 +225,6 @@ impl EndpointState {
             standby: Standby::default(),
             load_reporting: LoadReporting::default(),
             checks_need_http2: AtomicBool::new(false),
-            rejects_check: AtomicBool::new(false),
             beats: LazyLock::default(),
             watched: LazyLock::default(),
             most: AtomicU32::new(u32::MAX),

@@ -431,6 +431,7 @@ impl Cluster {
                     && pick::is_unhealthy(endpoint.state.availability(), self.ejects_as_written()))
                 && !ask.tried.contains(&index_of(other))
                 && self.allows(other, operation, ask, now)
+                && !self.is_kept_drained(other, ask)
         })
     }
 
@@ -609,7 +610,8 @@ impl pick::Candidates for ClusterCandidates<'_> {
     }
 
     fn is_barred(&self, index: usize) -> bool {
-        self.operation == Operation::Write && self.cluster.is_standby(index)
+        (self.operation == Operation::Write && self.cluster.is_standby(index))
+            || self.cluster.is_kept_drained(index, self.ask)
     }
 
     fn panics(&self) -> bool {

@@ -1,16 +1,17 @@
 //! The zones of a cluster's endpoints: draining them, and counting the bytes that cross them.
 //!
 //! An endpoint in a drained zone is out of rotation, but not [taken out](bellwether_core::panic::is_taken_out). A drain can therefore
-//! never be the reason for an outage: the endpoint still gets the writes if it is the leader, and any request that no other can serve.
+//! never be the reason for an outage: the endpoint still gets the writes if it is the leader, and other requests while no other works.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bellwether_core::arbiter::OpinionSource;
 use bellwether_core::balance::ZoneComparison;
+use bellwether_core::pick::FAILS_EVERYTHING;
 use bellwether_telemetry::{Direction, WorkerId};
 
-use crate::{Cluster, ClusterState, Endpoint};
+use crate::{Ask, Cluster, ClusterState, Endpoint};
 
 impl Endpoint {
     /// True if its zone is one of these.
@@ -61,6 +62,21 @@ impl Cluster {
             return Vec::new();
         }
         zones
+    }
+
+    /// True if the endpoint is in a drained zone, and the request could go to another that is in rotation and accepts connections, or
+    /// that still serves although it fails its check. An error there is no reason to disregard the operator, not even for a retry.
+    pub(super) fn is_kept_drained(&self, index: usize, ask: &Ask<'_>) -> bool {
+        let works = |(other, endpoint): (usize, &Endpoint)| {
+            let serves_in_panic = || {
+                endpoint.is_listed()
+                    && !endpoint.is_in_drained_zone()
+                    && endpoint.still_responds()
+                    && self.failures_in_a_row(other) < FAILS_EVERYTHING
+            };
+            ask.admits(other) && (endpoint.is_serving() || serves_in_panic())
+        };
+        self.endpoints[index].is_in_drained_zone() && self.endpoints.iter().enumerate().any(works)
     }
 
     /// True while it uses zones that should be drained, because it has no endpoints elsewhere.

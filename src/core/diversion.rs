@@ -1,11 +1,11 @@
 //! Diversion: whether a cluster that fails its health checks is really down, so that its requests go to a healthy fallback
 //! cluster instead of being tried in panic mode.
 //!
-//! A failing check has an innocent explanation: it may be wrong. Either of two facts rules that out. The cluster has passed this
-//! very check before, or its writes keep failing too. Failing reads are left to the circuit breaker, because one broken page can
-//! produce them, and a read that fails goes to the fallback anyway.
+//! A check can be wrong, or stricter than the site, so real requests outrank it. [`Conduct`] says what they have shown since the check
+//! began to fail. Successful reads show little, because a site that has lost its database may serve them from a cache. Failing reads
+//! are left to the circuit breaker, because one broken page can produce them, and a read that fails goes to the fallback anyway.
 //!
-//! The fallback's passing check can be just as wrong, as at a standby site that is still read-only. Real requests outrank both checks.
+//! The fallback's passing check can be just as wrong, as at a standby site that is still read-only.
 //!
 //! Invariant: reads and writes get the same verdict, so that a client finds what it has written. The only exception is a trial
 //! write, and if that succeeds, the reads return with it.
@@ -19,8 +19,10 @@ use crate::moment::Moment;
 /// Requests that have to fail in a row, and for how long. These are the figures of the default breaker's outage.
 const FAILURES: u32 = 10;
 const FAILING_FOR: Duration = Duration::from_secs(2);
-/// Time between trial writes. If the check is wrong, it will never pass, and only a write can show that the cluster works again.
+/// Time between trial writes if the check has never passed. It may be wrong, and then only a write can show that the cluster works.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(30);
+/// Writes that have to fail in a row at the fallback before the next one has little to lose as a trial.
+const FALLBACK_FAILURES: u32 = 3;
 
 /// The reason to believe a failing health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,13 +33,46 @@ pub enum DiversionGrounds {
     FailedWrites,
 }
 
+/// The way in which a health check has failed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum FailedCheck {
+    /// A redirect or a client error, as for a wrong path, a missing login or a rate limit. The server has not said that it is unwell.
+    Rejected,
+    /// Any other response.
+    Unfit,
+    /// No connection, or no response in time.
+    Unanswered,
+}
+
+/// The result of a real request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RequestResult {
+    /// A response that is no error.
+    Served,
+    /// An error that may be the client's fault, such as 404.
+    Rejected,
+    /// A failure.
+    Failed,
+}
+
+/// What real requests have shown since the check began to fail.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+enum Conduct {
+    #[default]
+    Untested,
+    /// Requests are rejected just like the check, as when a deployment has lost its files.
+    Rejecting,
+    Serving,
+    /// Only a trial ends this, or a cluster that fails some of its writes would get them back again and again.
+    Failing,
+    OnTrial,
+}
+
 /// What is known about one cluster. All workers share it.
 #[derive(Debug, Default)]
 pub struct Diversion {
-    /// These mirror whether the two rows have begun, so that a success takes no lock. Ordering: Relaxed; hints, and the next request
-    /// corrects one that was late.
-    has_failed_request: AtomicBool,
-    has_failed_write: AtomicBool,
+    /// True if a served read, or a served write, would change the evidence. Otherwise it takes no lock. Ordering: Relaxed; hints.
+    awaits: [AtomicBool; 2],
     evidence: Mutex<Evidence>,
 }
 
@@ -48,14 +83,17 @@ struct Evidence {
     /// Fingerprint of the check that an endpoint has passed last, and the time of that.
     passed: Option<u64>,
     passed_at: Moment,
-    /// True if a request has been diverted since that pass.
+    /// The latest check, if it has failed.
+    failed_check: Option<FailedCheck>,
+    /// True if a request has been diverted since the last pass.
     has_diverted: bool,
+    conduct: Conduct,
     requests: Row,
     writes: Row,
     last_trial: Moment,
 }
 
-/// Failures since the last success.
+/// Failures since the last request that was served.
 #[derive(Debug, Default, Clone, Copy)]
 struct Row {
     failures: u32,
@@ -64,71 +102,114 @@ struct Row {
 }
 
 impl Row {
-    fn record(&mut self, has_failed: bool, now: Moment) {
-        *self = match has_failed {
-            true => Self {
-                failures: self.failures.saturating_add(1),
-                first: if self.failures == 0 { now } else { self.first },
-                last: now,
-            },
-            false => Self::default(),
-        };
+    fn record(&mut self, result: RequestResult, now: Moment) {
+        match result {
+            RequestResult::Served => *self = Self::default(),
+            RequestResult::Rejected => {}
+            RequestResult::Failed => {
+                *self = Self {
+                    failures: self.failures.saturating_add(1),
+                    first: if self.failures == 0 { now } else { self.first },
+                    last: now,
+                };
+            }
+        }
     }
 
-    /// True if it is long enough for an outage, and has gone on after `time`. An idle cluster keeps the row of an earlier incident.
-    fn is_outage_since(self, time: Moment) -> bool {
-        self.failures >= FAILURES && self.last.since(self.first) >= FAILING_FOR && self.last > time
+    fn is_outage(self) -> bool {
+        self.failures >= FAILURES && self.last.since(self.first) >= FAILING_FOR
     }
 }
 
 impl Evidence {
-    fn grounds(&self) -> Option<DiversionGrounds> {
-        if self.passed == Some(self.check) {
-            return Some(DiversionGrounds::PassedBefore);
-        }
-        (self.writes.is_outage_since(self.passed_at)).then_some(DiversionGrounds::FailedWrites)
+    fn has_passed(&self) -> bool {
+        self.passed == Some(self.check)
     }
 
-    fn fails_since(&self, time: Moment) -> bool {
-        self.requests.is_outage_since(time) || self.writes.is_outage_since(time)
+    fn is_check_rejected(&self) -> bool {
+        self.failed_check == Some(FailedCheck::Rejected)
+    }
+
+    fn conduct_after(&self, is_write: bool, result: RequestResult) -> Conduct {
+        use Conduct::{Failing, OnTrial, Rejecting, Serving, Untested};
+        use RequestResult::{Failed, Rejected, Served};
+        let is_counted = is_write || self.is_check_rejected();
+        match (self.conduct, result) {
+            _ if self.failed_check.is_none() || !is_counted => self.conduct,
+            (Untested | Rejecting, Served) => Serving,
+            (Untested, Rejected) if self.is_check_rejected() => Rejecting,
+            (same, _) if !is_write => same,
+            (OnTrial, Served) => Serving,
+            (OnTrial, _) => Failing,
+            // A check that has never passed, not even while the cluster served, says nothing at all.
+            (before, Failed) if self.has_passed() || (before != Serving && self.writes.is_outage()) => {
+                Failing
+            }
+            (same, _) => same,
+        }
+    }
+
+    fn grounds(&self) -> Option<DiversionGrounds> {
+        match self.conduct {
+            Conduct::Serving => None,
+            Conduct::Untested if self.is_check_rejected() => None,
+            _ if self.has_passed() => Some(DiversionGrounds::PassedBefore),
+            Conduct::Failing | Conduct::OnTrial => Some(DiversionGrounds::FailedWrites),
+            Conduct::Untested | Conduct::Rejecting => None,
+        }
+    }
+
+    fn needs_trial(&self, fallback: &Self, now: Moment) -> bool {
+        let is_due = !self.has_passed() && now.since(self.last_trial.max(self.writes.last)) >= TRIAL_INTERVAL;
+        // An idle fallback keeps the failures of an earlier incident.
+        let has_little_to_lose = fallback.writes.failures >= FALLBACK_FAILURES
+            && fallback.writes.last > self.last_trial.max(self.passed_at);
+        (is_due || has_little_to_lose) && self.failed_check != Some(FailedCheck::Unanswered)
     }
 }
 
 impl Diversion {
     /// Sets the fingerprint of the cluster's health check. Passes of any other check prove nothing about it.
     pub fn configure_check(&self, check: u64) {
-        self.lock().check = check;
+        self.change(|evidence| {
+            if std::mem::replace(&mut evidence.check, check) != check {
+                evidence.conduct = Conduct::Untested;
+            }
+        });
     }
 
     /// Records that an endpoint has passed the check with this fingerprint.
     pub fn record_pass(&self, check: u64, now: Moment) {
-        let mut evidence = self.lock();
-        evidence.passed = Some(check);
-        evidence.passed_at = now;
-        evidence.has_diverted = false;
+        self.change(|evidence| {
+            (evidence.passed, evidence.passed_at) = (Some(check), now);
+            evidence.failed_check = None;
+            evidence.has_diverted = false;
+            evidence.conduct = Conduct::Untested;
+        });
+    }
+
+    /// Records that an endpoint has failed its check.
+    pub fn record_failed_check(&self, failure: FailedCheck) {
+        self.change(|evidence| evidence.failed_check = Some(failure));
     }
 
     /// Records the result of an attempt at any endpoint of the cluster.
     #[inline]
-    pub fn record(&self, is_write: bool, has_failed: bool, now: Moment) {
-        let ends_row = || {
-            self.has_failed_request.load(Ordering::Relaxed)
-                || (is_write && self.has_failed_write.load(Ordering::Relaxed))
-        };
-        if has_failed || ends_row() {
-            self.follow(is_write, has_failed, now);
+    pub fn record(&self, is_write: bool, result: RequestResult, now: Moment) {
+        if result == RequestResult::Failed || self.awaits[usize::from(is_write)].load(Ordering::Relaxed) {
+            self.follow(is_write, result, now);
         }
     }
 
     #[cold]
-    fn follow(&self, is_write: bool, has_failed: bool, now: Moment) {
-        let mut evidence = self.lock();
-        evidence.requests.record(has_failed, now);
-        self.has_failed_request.store(has_failed, Ordering::Relaxed);
-        if is_write {
-            evidence.writes.record(has_failed, now);
-            self.has_failed_write.store(has_failed, Ordering::Relaxed);
-        }
+    fn follow(&self, is_write: bool, result: RequestResult, now: Moment) {
+        self.change(|evidence| {
+            evidence.requests.record(result, now);
+            if is_write {
+                evidence.writes.record(result, now);
+            }
+            evidence.conduct = evidence.conduct_after(is_write, result);
+        });
     }
 
     /// The reason to believe the check when all endpoints fail it; none if it may simply be wrong.
@@ -137,27 +218,32 @@ impl Diversion {
         self.lock().grounds()
     }
 
-    /// True if real requests keep failing at the fallback, but not here, whatever their checks say.
+    /// True if the fallback fails all requests, whereas only a check that still gets responses speaks against this cluster.
     #[must_use]
     pub fn does_better_than(&self, fallback: &Self) -> bool {
-        let own = *self.lock();
-        fallback.lock().fails_since(own.passed_at) && !own.fails_since(own.passed_at)
+        // Two clusters can be each other's fallback, so their locks are never held together.
+        let theirs = fallback.lock().requests;
+        let own = self.lock();
+        theirs.is_outage()
+            && theirs.last > own.passed_at
+            && own.writes.last <= own.passed_at
+            && own.failed_check != Some(FailedCheck::Unanswered)
     }
 
     /// Decides about a request for which there are grounds and a fallback that does no worse. False if it is a trial write.
     pub fn divert(&self, fallback: &Self, is_write: bool, now: Moment) -> bool {
-        // Two clusters can be each other's fallback, so their locks are never held together.
-        let other = *fallback.lock();
-        let mut own = self.lock();
-        let is_in_doubt =
-            own.grounds() != Some(DiversionGrounds::PassedBefore) || other.fails_since(own.passed_at);
-        let last_tried = own.last_trial.max(own.requests.last).max(own.writes.last);
-        if is_write && is_in_doubt && now.since(last_tried) >= TRIAL_INTERVAL {
-            own.last_trial = now;
-            return false;
-        }
-        own.has_diverted = true;
-        true
+        let fallback = *fallback.lock();
+        self.change(|evidence| {
+            let is_trial = is_write && evidence.needs_trial(&fallback, now);
+            if is_trial {
+                (evidence.conduct, evidence.last_trial) = (Conduct::OnTrial, now);
+            } else if matches!(evidence.conduct, Conduct::Untested | Conduct::Rejecting) {
+                // Requests must not return for a straggler, or because the check fails in another way.
+                evidence.conduct = Conduct::Failing;
+            }
+            evidence.has_diverted = true;
+            !is_trial
+        })
     }
 
     /// The passed check, for the next process to restore with [`Diversion::restore`]. It is needed only during a diversion, since a
@@ -165,16 +251,30 @@ impl Diversion {
     #[must_use]
     pub fn save(&self) -> Option<u64> {
         let evidence = self.lock();
-        evidence.passed.filter(|_| evidence.has_diverted)
+        (evidence.passed).filter(|_| evidence.has_diverted && evidence.grounds().is_some())
     }
 
     /// Continues the diversion of the previous process.
     pub fn restore(&self, passed: u64) {
+        self.change(|evidence| {
+            // Requests may arrive before the checks have started, and must not go back to the cluster meanwhile.
+            evidence.check = passed;
+            evidence.passed = Some(passed);
+            evidence.has_diverted = true;
+            evidence.conduct = Conduct::Failing;
+        });
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Evidence) -> T) -> T {
         let mut evidence = self.lock();
-        // Requests may arrive before the checks have started, and must not go back to the cluster meanwhile.
-        evidence.check = passed;
-        evidence.passed = Some(passed);
-        evidence.has_diverted = true;
+        let result = change(&mut evidence);
+        for is_write in [false, true] {
+            let awaits = evidence.requests.failures > 0
+                || (is_write && evidence.writes.failures > 0)
+                || evidence.conduct_after(is_write, RequestResult::Served) != evidence.conduct;
+            self.awaits[usize::from(is_write)].store(awaits, Ordering::Relaxed);
+        }
+        result
     }
 
     fn lock(&self) -> MutexGuard<'_, Evidence> {
@@ -185,6 +285,9 @@ impl Diversion {
 
 #[cfg(test)]
 mod tests {
+    use super::DiversionGrounds::{FailedWrites, PassedBefore};
+    use super::FailedCheck::{Unanswered, Unfit};
+    use super::RequestResult::{Failed, Rejected, Served};
     use super::*;
 
     const READ: bool = false;
@@ -196,51 +299,88 @@ mod tests {
 
     fn fail(cluster: &Diversion, is_write: bool, times: impl IntoIterator<Item = u64>) {
         for second in times {
-            cluster.record(is_write, true, at(second));
+            cluster.record(is_write, Failed, at(second));
         }
     }
 
-    fn after_failed_writes(times: impl IntoIterator<Item = u64>) -> Diversion {
+    fn healthy() -> Diversion {
         let diversion = Diversion::default();
-        diversion.configure_check(1);
-        fail(&diversion, WRITE, times);
+        diversion.record_pass(0, at(1));
         diversion
     }
 
-    fn passed_at(second: u64) -> Diversion {
-        let diversion = after_failed_writes([]);
-        diversion.record_pass(1, at(second));
+    fn failing(check: FailedCheck) -> Diversion {
+        let diversion = healthy();
+        diversion.record_failed_check(check);
+        diversion
+    }
+
+    fn never_passed(failed_writes: impl IntoIterator<Item = u64>) -> Diversion {
+        let diversion = Diversion::default();
+        diversion.record_failed_check(Unfit);
+        fail(&diversion, WRITE, failed_writes);
         diversion
     }
 
     #[test]
     fn only_a_pass_of_the_present_check_makes_it_credible() {
-        assert_eq!(after_failed_writes([]).grounds(), None);
-        let main = passed_at(1);
-        assert_eq!(main.grounds(), Some(DiversionGrounds::PassedBefore));
-        assert!(main.divert(&passed_at(1), WRITE, at(1000)), "no write is a trial");
+        assert_eq!(never_passed([]).grounds(), None);
+        let main = failing(Unfit);
+        assert_eq!(main.grounds(), Some(PassedBefore));
+        assert!(main.divert(&healthy(), WRITE, at(1000)), "no write is a trial");
         main.configure_check(2);
         assert_eq!(main.grounds(), None);
     }
 
     #[test]
-    fn a_few_failed_writes_or_a_burst_of_them_prove_nothing() {
-        assert_eq!(after_failed_writes(0..9).grounds(), None);
-        assert_eq!(after_failed_writes([1; 100]).grounds(), None);
-        let interrupted = after_failed_writes(0..9);
-        interrupted.record(WRITE, false, at(9));
-        fail(&interrupted, WRITE, [10]);
-        assert_eq!(interrupted.grounds(), None);
-        assert_eq!(
-            after_failed_writes(0..10).grounds(),
-            Some(DiversionGrounds::FailedWrites)
-        );
+    fn real_requests_outrank_a_check_that_has_passed_before() {
+        let rejected = FailedCheck::Rejected;
+        for (check, requests, moves) in [
+            (Unfit, &[(READ, Served)][..], true),
+            (Unfit, &[(WRITE, Rejected)], true),
+            (
+                Unfit,
+                &[(WRITE, Served), (READ, Failed), (WRITE, Rejected)],
+                false,
+            ),
+            (Unfit, &[(WRITE, Served), (WRITE, Failed), (WRITE, Served)], true),
+            (rejected, &[], false),
+            (rejected, &[(READ, Rejected)], true),
+            (
+                rejected,
+                &[(READ, Rejected), (READ, Served), (READ, Rejected)],
+                false,
+            ),
+            (rejected, &[(READ, Served), (WRITE, Failed)], true),
+        ] {
+            let main = failing(check);
+            for (is_write, result) in requests {
+                main.record(*is_write, *result, at(2));
+            }
+            assert_eq!(main.grounds().is_some(), moves, "{check:?}, {requests:?}");
+        }
+
+        let main = healthy();
+        main.record(WRITE, Served, at(2));
+        main.record_failed_check(Unfit);
+        assert!(main.grounds().is_some(), "that write came before the trouble");
+    }
+
+    #[test]
+    fn a_check_that_has_never_passed_needs_many_failed_writes_and_no_served_one() {
+        assert_eq!(never_passed(0..9).grounds(), None);
+        assert_eq!(never_passed([1; 100]).grounds(), None);
+        assert_eq!(never_passed(0..10).grounds(), Some(FailedWrites));
+        let has_served = never_passed([]);
+        has_served.record(WRITE, Served, at(1));
+        fail(&has_served, WRITE, 2..100);
+        assert_eq!(has_served.grounds(), None);
     }
 
     #[test]
     fn one_trial_write_brings_reads_and_writes_back_together() {
-        let (main, second) = (after_failed_writes(0..10), passed_at(1));
-        let divert = |is_write, second_of_run| main.divert(&second, is_write, at(second_of_run));
+        let (main, second) = (never_passed(0..10), healthy());
+        let divert = |is_write, time| main.divert(&second, is_write, at(time));
         assert!(divert(WRITE, 38));
         assert!(divert(READ, 40), "a read would miss the diverted writes");
         assert!(!divert(WRITE, 40));
@@ -248,47 +388,50 @@ mod tests {
         fail(&main, WRITE, [41]);
         assert!(divert(WRITE, 70));
         assert!(!divert(WRITE, 71));
-        main.record(WRITE, false, at(71));
+        main.record(WRITE, Served, at(71));
         assert_eq!(main.grounds(), None);
     }
 
     #[test]
-    fn a_fallback_whose_requests_fail_gives_them_back_unless_they_fail_there_too() {
-        for is_write in [READ, WRITE] {
-            let (main, second) = (passed_at(1), passed_at(1));
-            fail(&second, is_write, 10..19);
-            assert!(!main.does_better_than(&second));
-            fail(&second, is_write, [19]);
-            second.record_pass(1, at(20));
-            assert!(main.does_better_than(&second));
-
-            fail(&main, is_write, 20..30);
-            assert!(!main.does_better_than(&second));
-            assert!(main.divert(&second, WRITE, at(58)));
-            assert!(!main.divert(&second, WRITE, at(59)), "either may recover first");
+    fn a_read_only_fallback_keeps_the_reads_until_a_write_succeeds_at_the_main_site() {
+        for (check, has_trials) in [(Unfit, true), (Unanswered, false)] {
+            let (main, second) = (failing(check), healthy());
+            fail(&second, WRITE, 10..12);
+            assert!(main.divert(&second, WRITE, at(12)));
+            fail(&second, WRITE, [12]);
+            second.record(READ, Served, at(12));
+            assert!(main.divert(&second, READ, at(13)) && !main.does_better_than(&second));
+            assert_eq!(!main.divert(&second, WRITE, at(13)), has_trials);
+            assert!(main.divert(&second, WRITE, at(14)), "either may recover first");
+            main.record(WRITE, Served, at(14));
+            assert_eq!(main.grounds().is_none(), has_trials);
         }
     }
 
     #[test]
-    fn one_broken_page_or_an_earlier_incident_is_not_held_against_a_fallback() {
-        let (main, second) = (passed_at(1), passed_at(1));
-        for time in 10..30 {
-            fail(&second, READ, [time]);
-            second.record(WRITE, false, at(time));
-        }
+    fn a_fallback_that_fails_everything_is_used_only_if_the_main_site_is_known_to_fail_too() {
+        let (main, second) = (failing(Unfit), healthy());
+        fail(&second, READ, 10..19);
         assert!(!main.does_better_than(&second));
-        fail(&second, WRITE, 30..40);
-        main.record_pass(1, at(50));
+        fail(&second, READ, [19]);
+        second.record_pass(0, at(20));
+        assert!(main.does_better_than(&second));
+        assert!(!failing(Unanswered).does_better_than(&second));
+        fail(&main, WRITE, [21]);
         assert!(!main.does_better_than(&second));
+
+        main.record_pass(0, at(50));
+        main.record_failed_check(Unfit);
+        assert!(!main.does_better_than(&second), "that was an earlier incident");
     }
 
     #[test]
     fn only_a_running_diversion_is_saved() {
-        let main = passed_at(1);
+        let main = failing(Unfit);
         assert_eq!(main.save(), None);
-        assert!(main.divert(&passed_at(1), READ, at(2)));
-        assert_eq!(main.save(), Some(1));
-        main.record_pass(1, at(3));
+        assert!(main.divert(&healthy(), READ, at(2)));
+        assert_eq!(main.save(), Some(0));
+        main.record_pass(0, at(3));
         assert_eq!(main.save(), None);
     }
 }

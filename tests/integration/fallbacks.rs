@@ -205,10 +205,7 @@ async fn in_every_other_case_panic_mode_keeps_reads_and_writes_together() {
 
 #[tokio::test]
 async fn a_check_that_has_never_passed_moves_nothing_until_writes_fail_too() {
-    let (main, second) = (
-        Site::new("main", Statuses { check: 503, ..WELL }),
-        Site::new("second", WELL),
-    );
+    let (main, second) = (Site::new("main", SICK), Site::new("second", WELL));
     let proxy = proxy(&config(FALLBACK, (&main, CHECK), (&second, CHECK))).await;
     check_becomes(&proxy, "second", true).await;
     check_becomes(&proxy, "main", false).await;
@@ -220,7 +217,6 @@ async fn a_check_that_has_never_passed_moves_nothing_until_writes_fail_too() {
     })
     .await;
 
-    main.set(SICK);
     eventually_async("the writes move", || async {
         write(&proxy, "POST").await.status == 200
     })
@@ -229,59 +225,71 @@ async fn a_check_that_has_never_passed_moves_nothing_until_writes_fail_too() {
 }
 
 #[tokio::test]
-async fn a_site_that_rejects_its_check_moves_only_in_an_outage() {
-    for is_mistyped in [true, false] {
+async fn a_working_site_with_a_mistyped_check_moves_only_in_an_outage() {
+    let (main, second) = sites();
+    let proxy = started(&config(FALLBACK, (&main, CHECK), (&second, CHECK))).await;
+    check_becomes(&proxy, "second", true).await;
+    (proxy.reload(&config(FALLBACK, (&main, TYPO), (&second, CHECK)))).await;
+    check_becomes(&proxy, "main", false).await;
+    assert_eq!(served_by(&proxy).await, ["main"; 3]);
+
+    // As from one broken webhook.
+    main.set(SICK);
+    for _ in 0..12 {
+        assert_eq!(write(&proxy, "POST").await.text(), "main");
+        tokio::time::sleep(Duration::from_millis(200)).await;
+    }
+
+    main.set(DOWN);
+    eventually_async("the breaker moves the writes", || async {
+        get(proxy.web(), "/orders").await;
+        write(&proxy, "POST").await.text() == "second"
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_check_that_is_no_longer_found_moves_the_site_only_if_its_pages_are_gone_too() {
+    for (status, expected) in [(200, "main"), (404, "second")] {
         let (main, second) = sites();
         let proxy = started(&config(FALLBACK, (&main, CHECK), (&second, CHECK))).await;
         check_becomes(&proxy, "second", true).await;
-        let check = if is_mistyped { 200 } else { 404 };
-        main.set(Statuses { check, ..WELL });
-        if is_mistyped {
-            (proxy.reload(&config(FALLBACK, (&main, TYPO), (&second, CHECK)))).await;
-        }
+        main.set(Statuses {
+            check: 404,
+            read: status,
+            write: status,
+        });
         check_becomes(&proxy, "main", false).await;
-        assert_eq!(served_by(&proxy).await, ["main"; 3]);
-
-        // As from one broken webhook.
-        main.set(Statuses { check, ..SICK });
-        for _ in 0..12 {
-            assert_eq!(write(&proxy, "POST").await.text(), "main");
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-
-        main.set(Statuses { check, ..DOWN });
-        eventually_async("the breaker moves the writes", || async {
-            get(proxy.web(), "/orders").await;
-            write(&proxy, "POST").await.text() == "second"
-        })
-        .await;
+        assert_eq!(get(proxy.web(), "/orders").await.text(), "main");
+        eventually_async(expected, || async { served_by(&proxy).await == [expected; 3] }).await;
     }
 }
 
 #[tokio::test]
 async fn a_read_only_fallback_gives_the_traffic_back_to_a_site_whose_check_alone_fails() {
-    let (main, second) = (
-        Site::new("main", WELL),
-        Site::new("second", Statuses { write: 503, ..WELL }),
-    );
-    let proxy = started(&config(FALLBACK, (&main, CHECK), (&second, CHECK))).await;
-    check_becomes(&proxy, "second", true).await;
-    main.set(Statuses { check: 503, ..WELL });
-    check_becomes(&proxy, "main", false).await;
-    assert_eq!(get(proxy.web(), "/orders").await.text(), "second");
-    eventually_async("the writes return", || async {
-        get(proxy.web(), "/orders").await;
-        write(&proxy, "POST").await.status == 200
-    })
-    .await;
-    assert_eq!(served_by(&proxy).await, ["main"; 3]);
+    for write_status in [503, 405] {
+        let (main, second) = sites();
+        second.set(Statuses {
+            write: write_status,
+            ..WELL
+        });
+        let proxy = started(&config(FALLBACK, (&main, CHECK), (&second, CHECK))).await;
+        check_becomes(&proxy, "second", true).await;
+        main.set(Statuses { check: 503, ..WELL });
+        check_becomes(&proxy, "main", false).await;
+        assert_eq!(get(proxy.web(), "/orders").await.text(), "second");
+        eventually_async("all traffic returns", || async {
+            served_by(&proxy).await == ["main"; 3]
+        })
+        .await;
 
-    second.set(WELL);
-    main.set(SICK);
-    eventually_async("they move again", || async {
-        write(&proxy, "POST").await.text() == "second"
-    })
-    .await;
+        second.set(WELL);
+        main.set(SICK);
+        eventually_async("it moves again", || async {
+            served_by(&proxy).await == ["second"; 3]
+        })
+        .await;
+    }
 }
 
 #[tokio::test]

@@ -240,6 +240,16 @@ async fn a_zone_that_is_drained_by_the_setting_serves_when_nothing_else_does() {
 }
 
 #[tokio::test]
+async fn no_retry_goes_to_a_drained_zone() {
+    for (drain, is_used) in [("", true), ("    drain_zones: c\n", false)] {
+        let (a, b) = (Upstream::named("a"), Upstream::answers(502, "b"));
+        let proxy = in_zone_a(&config(&[(&a, "zone: c"), (&b, "zone: b")], drain)).await;
+        responders(&proxy, "PUT").await;
+        assert_eq!(!a.received().is_empty(), is_used);
+    }
+}
+
+#[tokio::test]
 async fn a_drain_says_that_sticky_clients_stay() {
     let [a, b] = ["a", "b"].map(Upstream::named);
     let proxy = in_zone_a(&config(&[(&a, "zone: a"), (&b, "zone: b")], "    sticky: true\n")).await;

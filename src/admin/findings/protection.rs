@@ -107,7 +107,7 @@ impl Protection {
             Self::Ejection(count) => format!("Outlier detection has ejected {}.", counted(count, "endpoint")),
             Self::Panic => "Panic mode is sending requests to unhealthy endpoints.".to_owned(),
             Self::PanicBeforeFallback => "Panic mode is sending requests to unhealthy endpoints. A fallback cluster comes first only if it \
-                passes a health check and serves requests, this cluster's check is known to be right, and `panic` is not set."
+                passes a health check, real requests do not contradict the checks, and `panic` is not set."
                 .to_owned(),
             Self::SlowStart(count) => {
                 format!("Slow start is gradually increasing the traffic to {}.", counted(count, "endpoint"))

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
+use bellwether_core::diversion::FailedCheck;
 use bellwether_core::health::{CheckFailure, CheckResult};
 use bellwether_core::heartbeat::ReportedState;
 use bellwether_remote::RemoteError;
@@ -34,9 +35,16 @@ impl CheckOutcome {
         evidence.strip_prefix("status ")?.parse().ok()
     }
 
-    /// True for a redirect or a client error, as for a wrong path, a missing login or a rate limit.
-    pub fn is_rejection(&self) -> bool {
-        matches!(self, Self::Unexpected(what) if matches!(Self::status_in(what), Some(300..500)))
+    /// The way in which the check has failed, if it has.
+    pub fn failure(&self) -> Option<FailedCheck> {
+        match self {
+            Self::Unexpected(what) if matches!(Self::status_in(what), Some(300..500)) => {
+                Some(FailedCheck::Rejected)
+            }
+            Self::Unexpected(_) => Some(FailedCheck::Unfit),
+            Self::Refused(_) | Self::Broken(_) | Self::Timeout => Some(FailedCheck::Unanswered),
+            Self::Pass | Self::Shortage(_) => None,
+        }
     }
 
     /// Consequence for the endpoint's health.

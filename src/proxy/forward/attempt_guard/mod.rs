@@ -15,6 +15,7 @@ use bellwether_core::adaptive::LimitSample;
 use bellwether_core::balance::ZoneSample;
 use bellwether_core::blame::{Ending, FIRST_LOOK, blame, is_fair, is_far_longer, is_soon, reported};
 use bellwether_core::breaker::Permit;
+use bellwether_core::diversion::RequestResult;
 use bellwether_core::ejection::Probe;
 use bellwether_core::hang::HangWatch;
 use bellwether_core::heartbeat::ReportedState;
@@ -513,6 +514,9 @@ impl AttemptGuard {
         last_response.record(outcome, now);
         if let Some(has_failed) = has_failed(outcome, || self.kind()) {
             self.record_result(has_failed, now);
+        } else if self.is_write && self.ending == Ending::ClientLeft && self.had_time(self.written, now) {
+            // Nothing is overdue at a lone endpoint, so only this shows that it has frozen.
+            (self.cluster.state.diversion).record(true, RequestResult::Failed, now);
         }
         self.report_sample();
         let outcome = self.outcome_of_trial().unwrap_or(outcome);
@@ -535,7 +539,15 @@ impl AttemptGuard {
         if self.is_write {
             (self.cluster.endpoints[self.index].state.last_response).record_write(has_failed);
         }
-        (self.cluster.state.diversion).record(self.is_write, has_failed, now);
+        // A static copy of a site refuses writes with 405.
+        let result = if has_failed || (self.is_write && self.code == 405) {
+            RequestResult::Failed
+        } else if self.code >= 400 || self.grpc.is_some_and(|code| code != 0) {
+            RequestResult::Rejected
+        } else {
+            RequestResult::Served
+        };
+        (self.cluster.state.diversion).record(self.is_write, result, now);
     }
 
     /// Outcome for the balancer. A request that fails again is ignored: an endpoint that gets the
