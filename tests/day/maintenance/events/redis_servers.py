@@ -16,6 +16,11 @@ async def observe_following(cell: Cell[R], host: str) -> Facts:
     return await cell.observe(host, "follows", role="replica", source=db.primary, replid=(await db.probe(db.primary))["replid"])
 
 
+async def origin_in_snapshot(db: Redis, replid: object, position: object) -> Facts:
+    """Before version 7, a server that starts as a primary forgets where its snapshot came from."""
+    return {"replid2": replid, "forked_at": position} if await db.major_version() >= 7 else {"replid2": None}
+
+
 async def observe_replicas(cell: Cell[R]) -> dict[str, Facts]:
     return {host: await observe_following(cell, host) for host in cell.system.replicas}
 
@@ -74,13 +79,13 @@ async def restart_unsaved(cell: Cell[Redis]) -> None:
     await db.start(db.replica)
     await cell.observe(
         db.replica, "has restarted", role="primary", run_id=other_than(before["run_id"]), replid=other_than(before["replid"]),
-        replid2=before["replid"], forked_at=at_least(before["position"]), has_data=True)
+        has_data=True, **await origin_in_snapshot(db, before["replid"], at_least(before["position"])))
     await linger_then_follow(cell, db.replica)
 
 
 @events.add()
 async def restart_unsaved_aof(cell: Cell[Redis]) -> None:
-    """The same with an append-only file, which has the data but no replication ID or offset."""
+    """The same with an append-only file, which has the data but no replication ID. Redis 8 keeps the offset in it."""
     db = cell.system
     db.reset_configuration(db.replica, "appendonly yes")
     await db.cli(db.replica, "CONFIG", "SET", "appendonly", "yes")
@@ -92,7 +97,8 @@ async def restart_unsaved_aof(cell: Cell[Redis]) -> None:
     await db.lab.until("append-only file", has_written_file)
     await db.stop(db.replica)
     await db.start(db.replica)
-    await cell.observe(db.replica, "has restarted", role="primary", replid2=None, position=0, has_data=True)
+    position = at_least(1) if await db.major_version() >= 8 else 0
+    await cell.observe(db.replica, "has restarted", role="primary", replid2=None, position=position, has_data=True)
     await linger_then_follow(cell, db.replica)
 
 
@@ -105,8 +111,8 @@ async def restore_backup(cell: Cell[Redis]) -> None:
     await db.stop(db.replica)
     await db.start_backup(db.replica)
     await cell.observe(
-        db.replica, "is restored", role="primary", replid=other_than(before["replid"]), replid2=before["replid"],
-        forked_at=below(before["position"]), has_data=True)
+        db.replica, "is restored", role="primary", replid=other_than(before["replid"]), has_data=True,
+        **await origin_in_snapshot(db, before["replid"], below(before["position"])))
     await linger_then_follow(cell, db.replica)
 
 

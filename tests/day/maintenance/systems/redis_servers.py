@@ -67,6 +67,11 @@ class Redis(System):
     async def cli(self, host: str, *command: object, port: int | None = None) -> str:
         return (await self.lab.run("redis-cli", "-e", "-h", host, "-p", port or self.port, *command)).strip()
 
+    async def major_version(self) -> int:
+        """Valkey gives the version of Redis from which it descends."""
+        info = await self.cli(self.primary, "INFO", "server")
+        return int(info.partition("redis_version:")[2].partition(".")[0])
+
     async def stored(self) -> collections.Counter[int]:
         return collections.Counter(map(int, (await self.cli(self.primary, "LRANGE", "writes", 0, -1)).split()))
 
