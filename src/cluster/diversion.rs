@@ -16,12 +16,12 @@ impl Endpoint {
     }
 
     /// False if the endpoint was removed on purpose, so that not even panic mode uses it.
-    pub(super) fn is_listed(&self) -> bool {
+    fn is_listed(&self) -> bool {
         self.weight > 0 && !panic::is_taken_out(self.state.availability())
     }
 
     /// True if an endpoint that is out of rotation still responds, to its check or to requests. It may then serve reads in panic mode.
-    pub(super) fn still_responds(&self) -> bool {
+    fn still_responds(&self) -> bool {
         let last_response = &self.state.last_response;
         let grounds = self.state.arbiter.grounds();
         let mut objections = (grounds.iter().map(|(_, ground)| ground))

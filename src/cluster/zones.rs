@@ -8,7 +8,6 @@ use std::sync::atomic::Ordering;
 
 use bellwether_core::arbiter::OpinionSource;
 use bellwether_core::balance::ZoneComparison;
-use bellwether_core::pick::FAILS_EVERYTHING;
 use bellwether_telemetry::{Direction, WorkerId};
 
 use crate::{Ask, Cluster, ClusterState, Endpoint};
@@ -64,19 +63,11 @@ impl Cluster {
         zones
     }
 
-    /// True if the endpoint is in a drained zone, and the request could go to another that is in rotation and accepts connections, or
-    /// that still serves although it fails its check. An error there is no reason to disregard the operator, not even for a retry.
+    /// True if the endpoint is in a drained zone, and the request could go to another that is in rotation and accepts connections.
+    /// An error there is no reason to disregard the operator, not even for a retry.
     pub(super) fn is_kept_drained(&self, index: usize, ask: &Ask<'_>) -> bool {
-        let works = |(other, endpoint): (usize, &Endpoint)| {
-            let serves_in_panic = || {
-                endpoint.is_listed()
-                    && !endpoint.is_in_drained_zone()
-                    && endpoint.still_responds()
-                    && self.failures_in_a_row(other) < FAILS_EVERYTHING
-            };
-            ask.admits(other) && (endpoint.is_serving() || serves_in_panic())
-        };
-        self.endpoints[index].is_in_drained_zone() && self.endpoints.iter().enumerate().any(works)
+        let serves = |(other, endpoint): (usize, &Endpoint)| ask.admits(other) && endpoint.is_serving();
+        self.endpoints[index].is_in_drained_zone() && self.endpoints.iter().enumerate().any(serves)
     }
 
     /// True while it uses zones that should be drained, because it has no endpoints elsewhere.

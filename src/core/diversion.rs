@@ -5,7 +5,8 @@
 //! began to fail. Successful reads show little, because a site that has lost its database may serve them from a cache. Failing reads
 //! are left to the circuit breaker, because one broken page can produce them, and a read that fails goes to the fallback anyway.
 //!
-//! The fallback's passing check can be just as wrong, as at a standby site that is still read-only.
+//! The fallback's passing check can be just as wrong, as at a standby site that is still read-only. That is considered only until the
+//! fallback has served a write, because the cluster lacks that write, and going back and forth would spread the data over both.
 //!
 //! Invariant: reads and writes get the same verdict, so that a client finds what it has written. The only exception is a trial
 //! write, and if that succeeds, the reads return with it.
@@ -55,13 +56,11 @@ pub enum RequestResult {
     Failed,
 }
 
-/// What real requests have shown since the check began to fail.
+/// What real writes have shown since the check began to fail.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 enum Conduct {
     #[default]
     Untested,
-    /// Requests are rejected just like the check, as when a deployment has lost its files.
-    Rejecting,
     Serving,
     /// Only a trial ends this, or a cluster that fails some of its writes would get them back again and again.
     Failing,
@@ -87,6 +86,8 @@ struct Evidence {
     failed_check: Option<FailedCheck>,
     /// True if a request has been diverted since the last pass.
     has_diverted: bool,
+    /// True if it has served a write since the latest diversion to it began.
+    has_served_write: bool,
     conduct: Conduct,
     requests: Row,
     writes: Row,
@@ -126,25 +127,17 @@ impl Evidence {
         self.passed == Some(self.check)
     }
 
-    fn is_check_rejected(&self) -> bool {
-        self.failed_check == Some(FailedCheck::Rejected)
-    }
-
-    fn conduct_after(&self, is_write: bool, result: RequestResult) -> Conduct {
-        use Conduct::{Failing, OnTrial, Rejecting, Serving, Untested};
-        use RequestResult::{Failed, Rejected, Served};
-        let is_counted = is_write || self.is_check_rejected();
+    fn conduct_after_write(&self, result: RequestResult) -> Conduct {
+        use Conduct::{Failing, OnTrial, Serving, Untested};
+        // A server that has always rejected its check, or has served in spite of it, shows that the check says nothing at all.
+        let confirms_check = self.conduct == Untested
+            && self.failed_check != Some(FailedCheck::Rejected)
+            && self.writes.is_outage();
         match (self.conduct, result) {
-            _ if self.failed_check.is_none() || !is_counted => self.conduct,
-            (Untested | Rejecting, Served) => Serving,
-            (Untested, Rejected) if self.is_check_rejected() => Rejecting,
-            (same, _) if !is_write => same,
-            (OnTrial, Served) => Serving,
+            (same, _) if self.failed_check.is_none() => same,
+            (Untested | OnTrial, RequestResult::Served) => Serving,
             (OnTrial, _) => Failing,
-            // A check that has never passed, not even while the cluster served, says nothing at all.
-            (before, Failed) if self.has_passed() || (before != Serving && self.writes.is_outage()) => {
-                Failing
-            }
+            (_, RequestResult::Failed) if self.has_passed() || confirms_check => Failing,
             (same, _) => same,
         }
     }
@@ -152,17 +145,17 @@ impl Evidence {
     fn grounds(&self) -> Option<DiversionGrounds> {
         match self.conduct {
             Conduct::Serving => None,
-            Conduct::Untested if self.is_check_rejected() => None,
             _ if self.has_passed() => Some(DiversionGrounds::PassedBefore),
             Conduct::Failing | Conduct::OnTrial => Some(DiversionGrounds::FailedWrites),
-            Conduct::Untested | Conduct::Rejecting => None,
+            Conduct::Untested => None,
         }
     }
 
     fn needs_trial(&self, fallback: &Self, now: Moment) -> bool {
         let is_due = !self.has_passed() && now.since(self.last_trial.max(self.writes.last)) >= TRIAL_INTERVAL;
         // An idle fallback keeps the failures of an earlier incident.
-        let has_little_to_lose = fallback.writes.failures >= FALLBACK_FAILURES
+        let has_little_to_lose = !fallback.has_served_write
+            && fallback.writes.failures >= FALLBACK_FAILURES
             && fallback.writes.last > self.last_trial.max(self.passed_at);
         (is_due || has_little_to_lose) && self.failed_check != Some(FailedCheck::Unanswered)
     }
@@ -207,8 +200,9 @@ impl Diversion {
             evidence.requests.record(result, now);
             if is_write {
                 evidence.writes.record(result, now);
+                evidence.has_served_write |= result == RequestResult::Served;
+                evidence.conduct = evidence.conduct_after_write(result);
             }
-            evidence.conduct = evidence.conduct_after(is_write, result);
         });
     }
 
@@ -222,23 +216,28 @@ impl Diversion {
     #[must_use]
     pub fn does_better_than(&self, fallback: &Self) -> bool {
         // Two clusters can be each other's fallback, so their locks are never held together.
-        let theirs = fallback.lock().requests;
+        let fallback = *fallback.lock();
         let own = self.lock();
-        theirs.is_outage()
-            && theirs.last > own.passed_at
+        fallback.requests.is_outage()
+            && fallback.requests.last > own.passed_at
+            && !(own.has_diverted && fallback.has_served_write)
             && own.writes.last <= own.passed_at
             && own.failed_check != Some(FailedCheck::Unanswered)
     }
 
     /// Decides about a request for which there are grounds and a fallback that does no worse. False if it is a trial write.
     pub fn divert(&self, fallback: &Self, is_write: bool, now: Moment) -> bool {
-        let fallback = *fallback.lock();
+        let is_first = !self.lock().has_diverted;
+        let fallback = fallback.change(|fallback| {
+            fallback.has_served_write &= !is_first;
+            *fallback
+        });
         self.change(|evidence| {
             let is_trial = is_write && evidence.needs_trial(&fallback, now);
             if is_trial {
                 (evidence.conduct, evidence.last_trial) = (Conduct::OnTrial, now);
-            } else if matches!(evidence.conduct, Conduct::Untested | Conduct::Rejecting) {
-                // Requests must not return for a straggler, or because the check fails in another way.
+            } else if evidence.conduct == Conduct::Untested {
+                // Requests must not return for a write that was already under way.
                 evidence.conduct = Conduct::Failing;
             }
             evidence.has_diverted = true;
@@ -268,11 +267,13 @@ impl Diversion {
     fn change<T>(&self, change: impl FnOnce(&mut Evidence) -> T) -> T {
         let mut evidence = self.lock();
         let result = change(&mut evidence);
-        for is_write in [false, true] {
-            let awaits = evidence.requests.failures > 0
-                || (is_write && evidence.writes.failures > 0)
-                || evidence.conduct_after(is_write, RequestResult::Served) != evidence.conduct;
-            self.awaits[usize::from(is_write)].store(awaits, Ordering::Relaxed);
+        let awaits_read = evidence.requests.failures > 0;
+        let awaits_write = awaits_read
+            || evidence.writes.failures > 0
+            || !evidence.has_served_write
+            || evidence.conduct_after_write(RequestResult::Served) != evidence.conduct;
+        for (flag, awaits) in self.awaits.iter().zip([awaits_read, awaits_write]) {
+            flag.store(awaits, Ordering::Relaxed);
         }
         result
     }
@@ -334,30 +335,17 @@ mod tests {
 
     #[test]
     fn real_requests_outrank_a_check_that_has_passed_before() {
-        let rejected = FailedCheck::Rejected;
-        for (check, requests, moves) in [
-            (Unfit, &[(READ, Served)][..], true),
-            (Unfit, &[(WRITE, Rejected)], true),
-            (
-                Unfit,
-                &[(WRITE, Served), (READ, Failed), (WRITE, Rejected)],
-                false,
-            ),
-            (Unfit, &[(WRITE, Served), (WRITE, Failed), (WRITE, Served)], true),
-            (rejected, &[], false),
-            (rejected, &[(READ, Rejected)], true),
-            (
-                rejected,
-                &[(READ, Rejected), (READ, Served), (READ, Rejected)],
-                false,
-            ),
-            (rejected, &[(READ, Served), (WRITE, Failed)], true),
+        for (requests, moves) in [
+            (&[(READ, Served)][..], true),
+            (&[(WRITE, Rejected)], true),
+            (&[(WRITE, Served), (READ, Failed), (WRITE, Rejected)], false),
+            (&[(WRITE, Served), (WRITE, Failed), (WRITE, Served)], true),
         ] {
-            let main = failing(check);
+            let main = failing(Unfit);
             for (is_write, result) in requests {
                 main.record(*is_write, *result, at(2));
             }
-            assert_eq!(main.grounds().is_some(), moves, "{check:?}, {requests:?}");
+            assert_eq!(main.grounds().is_some(), moves, "{requests:?}");
         }
 
         let main = healthy();
@@ -375,6 +363,10 @@ mod tests {
         has_served.record(WRITE, Served, at(1));
         fail(&has_served, WRITE, 2..100);
         assert_eq!(has_served.grounds(), None);
+        let mistyped = Diversion::default();
+        mistyped.record_failed_check(FailedCheck::Rejected);
+        fail(&mistyped, WRITE, 0..100);
+        assert_eq!(mistyped.grounds(), None);
     }
 
     #[test]
@@ -423,6 +415,21 @@ mod tests {
         main.record_pass(0, at(50));
         main.record_failed_check(Unfit);
         assert!(!main.does_better_than(&second), "that was an earlier incident");
+    }
+
+    #[test]
+    fn a_fallback_keeps_the_traffic_once_it_has_served_a_write_of_this_incident() {
+        for is_of_this_incident in [true, false] {
+            let (main, second) = (failing(Unfit), healthy());
+            second.record(WRITE, Served, at(1));
+            assert!(main.divert(&second, READ, at(2)));
+            if is_of_this_incident {
+                second.record(WRITE, Served, at(2));
+            }
+            fail(&second, WRITE, 10..30);
+            assert_eq!(main.does_better_than(&second), !is_of_this_incident);
+            assert_eq!(main.divert(&second, WRITE, at(30)), is_of_this_incident);
+        }
     }
 
     #[test]

@@ -644,7 +644,7 @@ impl<C: Candidates> Members for Serving<'_, C> {
 }
 
 /// Number of failures in a row with which an endpoint fails everything.
-pub const FAILS_EVERYTHING: u32 = 5;
+const FAILS_EVERYTHING: u32 = 5;
 /// Number of tries when other workers take the last place first.
 const RACES: usize = 4;
 

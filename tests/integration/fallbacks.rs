@@ -249,19 +249,42 @@ async fn a_working_site_with_a_mistyped_check_moves_only_in_an_outage() {
 }
 
 #[tokio::test]
-async fn a_check_that_is_no_longer_found_moves_the_site_only_if_its_pages_are_gone_too() {
-    for (status, expected) in [(200, "main"), (404, "second")] {
+async fn a_site_that_has_lost_its_pages_together_with_its_check_fails_over() {
+    let (main, second) = sites();
+    let proxy = started(&config(FALLBACK, (&main, CHECK), (&second, CHECK))).await;
+    check_becomes(&proxy, "second", true).await;
+    main.set(Statuses {
+        check: 404,
+        read: 200,
+        write: 404,
+    });
+    eventually_async("the traffic moves", || async {
+        served_by(&proxy).await == ["second"; 3]
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn the_writes_of_a_dead_canary_go_to_a_separate_fallback_only_if_it_is_known_to_have_the_same_data() {
+    let canary = Upstream::refuses();
+    for (when, is_used) in [
+        ("", false),
+        (", when: [connect_failed, no_endpoint, breaker_open]", true),
+    ] {
         let (main, second) = sites();
-        let proxy = started(&config(FALLBACK, (&main, CHECK), (&second, CHECK))).await;
-        check_becomes(&proxy, "second", true).await;
-        main.set(Statuses {
-            check: 404,
-            read: status,
-            write: status,
-        });
-        check_becomes(&proxy, "main", false).await;
-        assert_eq!(get(proxy.web(), "/orders").await.text(), "main");
-        eventually_async(expected, || async { served_by(&proxy).await == [expected; 3] }).await;
+        let route =
+            format!("weighted_clusters: {{ main: 1, canary: 1 }}, fallback: {{ cluster: second{when} }}");
+        let config = config(&route, (&main, NO_CHECK), (&second, NO_CHECK));
+        let proxy = proxy(&format!(
+            "{config}  canary: {{ endpoints: ['{}'] }}\n",
+            canary.address()
+        ))
+        .await;
+        eventually_async("a write is meant for the canary", || async {
+            write(&proxy, "POST").await.text() != "main"
+        })
+        .await;
+        assert_eq!(second.writes() > 0, is_used, "{route}");
     }
 }
 

@@ -3,7 +3,8 @@
 use bellwether_core::status::words::{listed, shell_word};
 use bellwether_core::status::{Finding, Impact};
 
-const LAST_RESORT: &str = "Sends a new request to a drained zone only if all other endpoints are unreachable, or fail both their checks and their requests.";
+const LAST_RESORT: &str =
+    "Sends a new request to a drained zone only if all other endpoints are unhealthy or unreachable.";
 
 /// An operator has drained the zone in all clusters.
 pub(super) fn drained(zone: &str) -> Finding {

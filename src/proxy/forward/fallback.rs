@@ -127,7 +127,7 @@ fn cluster_for<'r>(
         || is_late
         || is_stopped_by_operator(request, cx)
         || !may_follow(request, cx, headers)
-        || stays_with_its_cluster(fallback, cx, reason);
+        || stays_with_its_cluster(request, fallback, cx, reason);
     (!stays).then_some((fallback, cause))
 }
 
@@ -146,12 +146,20 @@ fn is_stopped_by_operator(request: &Request<'_>, cx: &RequestCx) -> bool {
 
 /// True if a write that has failed for `reason` must not go to the fallback cluster. Reads go on to its own cluster, and would
 /// not find it there.
-fn stays_with_its_cluster(fallback: &FallbackCluster, cx: &RequestCx, reason: Reason) -> bool {
+fn stays_with_its_cluster(
+    request: &Request<'_>,
+    fallback: &FallbackCluster,
+    cx: &RequestCx,
+    reason: Reason,
+) -> bool {
     let is_diverted = cx.upstream.turned_away == Some(TurnedAway::Diverted);
     if fallback.is_when_explicit || is_diverted || cx.operation() == Operation::Read {
         return false;
     }
     match FallbackCause::of(reason) {
+        _ if (cx.upstream.cluster).is_some_and(|id| request.view.snapshot.would_split(request.route, id)) => {
+            true
+        }
         Some(FallbackCause::BreakerOpen | FallbackCause::NoLeader) => false,
         // A limit of the route refuses a request before it has a cluster.
         _ => cx.cluster_in_use().is_none_or(|cluster| cluster.is_serving()),

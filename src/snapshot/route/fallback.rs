@@ -171,11 +171,21 @@ impl Snapshot {
         let grounds = main.diversion_grounds()?;
         // Copied writes do not take the way of other requests, and reads have to stay with them.
         let is_replicated = matches!(route.action, Action::Forward(Target::Replicated(_)));
-        if is_replicated || self.is_held_open(route, Some(from), None) {
+        if is_replicated || self.is_held_open(route, Some(from), None) || self.would_split(route, from) {
             return None;
         }
         let fallback = self.healthy_fallback(route, Reason::NoEndpoint)?;
         (!main.state.diversion.does_better_than(&fallback.state.diversion)).then_some((fallback, grounds))
+    }
+
+    /// True if another weighted cluster of the route serves, and would not find what was written to the fallback in place of `from`.
+    /// A fallback that is one of them has the same data, and so has one for which the operator has chosen the failures.
+    pub fn would_split(&self, route: &Route, from: ClusterId) -> bool {
+        let is_apart = |fallback: &FallbackCluster| {
+            !fallback.is_when_explicit && !route.action.clusters().contains(&fallback.id)
+        };
+        let serves = |id| id != from && self.cluster(id).is_some_and(|other| other.is_serving());
+        route.fallback_cluster().is_some_and(is_apart) && route.action.clusters_in_use().any(serves)
     }
 
     /// True if an operator holds a breaker open that stops such a request. Whatever is not known about the request yet counts against it.
