@@ -168,7 +168,9 @@ fn describe(request: &Value) -> String {
     };
     let names = [
         (" route=", "route"),
+        (" host=", "host"),
         (" client=", "client"),
+        (" user=", "user"),
         (" id=", "request_id"),
     ];
     let time = fields(request, &[("", "time")]);

@@ -31,6 +31,21 @@ pub struct LoggedHeaders {
     response: Headers,
 }
 
+impl LoggedHeaders {
+    /// Keeps the lines that `headers` has of this request header, in place of any earlier ones.
+    pub fn set_request(&mut self, name: &HeaderName, headers: &Headers) {
+        self.request.remove(name);
+        for line in headers.get_all(name) {
+            self.request.append(name, line);
+        }
+    }
+
+    /// True if a line of this request header is kept.
+    pub fn has_request(&self, name: &HeaderName) -> bool {
+        self.request.contains_key(name)
+    }
+}
+
 /// Values for the fields of one line. Unknown values are empty.
 #[derive(Clone, Copy, Debug)]
 pub struct LogValues<'a> {
@@ -84,27 +99,28 @@ impl LogTemplate {
         self.0.iter().any(|part| matches!(part, LogPart::Header { .. }))
     }
 
-    /// Keeps the headers of a request that the value shows.
-    pub fn keep_request(&self, headers: &Headers, kept: &mut LoggedHeaders) {
-        self.keep(headers, false, &mut kept.request);
+    /// The headers of a request that the value shows.
+    pub fn request_headers(&self) -> impl Iterator<Item = &HeaderName> {
+        self.headers(false)
     }
 
     /// Keeps the headers of a response that the value shows.
     pub fn keep_response(&self, headers: &Headers, kept: &mut LoggedHeaders) {
-        self.keep(headers, true, &mut kept.response);
-    }
-
-    fn keep(&self, headers: &Headers, is_response: bool, kept: &mut Headers) {
-        for part in &self.0 {
-            if let LogPart::Header {
-                name, is_of_response, ..
-            } = part
-                && *is_of_response == is_response
-                && !kept.contains_key(name)
-            {
+        let kept = &mut kept.response;
+        for name in self.headers(true) {
+            if !kept.contains_key(name) {
                 headers.get_all(name).for_each(|line| kept.append(name, line));
             }
         }
+    }
+
+    fn headers(&self, is_response: bool) -> impl Iterator<Item = &HeaderName> {
+        self.0.iter().filter_map(move |part| match part {
+            LogPart::Header {
+                name, is_of_response, ..
+            } => (*is_of_response == is_response).then_some(name),
+            LogPart::Common(_) | LogPart::Query | LogPart::Scheme => None,
+        })
     }
 
     /// Fills in the fields. Several lines of a header are joined by commas.

@@ -130,6 +130,8 @@ pub struct Snapshot {
     pub access_log: Option<AccessSettings>,
     /// Additional fields of the access log.
     pub access_fields: Arc<[(Arc<str>, LogTemplate)]>,
+    /// Headers that `redact` keeps out of the access log.
+    pub redacted_headers: Arc<[http::HeaderName]>,
 }
 
 /// Settings of the overload guard.

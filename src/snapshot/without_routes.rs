@@ -37,6 +37,7 @@ impl Snapshot {
             tracing: self.tracing.clone(),
             access_log: self.access_log.clone(),
             access_fields: Arc::clone(&self.access_fields),
+            redacted_headers: Arc::clone(&self.redacted_headers),
         }
     }
 }

@@ -26,7 +26,7 @@ type FieldReader = for<'a> fn(&AccessRecord<'a>, Option<&'a Timeline>) -> FieldV
 
 /// The fields of [`line::json`], which is faster without a table.
 #[rustfmt::skip]
-const FIELDS: [(&str, FieldReader); 28] = {
+const FIELDS: [(&str, FieldReader); 30] = {
     use FieldValue::{Address, Attempts, Count, Flag, Millis, Text, Time};
     [
         ("time", |record, _| Time(record.time)),
@@ -37,6 +37,7 @@ const FIELDS: [(&str, FieldReader); 28] = {
         ("cluster", |record, _| Text(record.cluster.as_bytes())),
         ("endpoint", |record, _| Text(record.endpoint.as_bytes())),
         ("method", |record, _| Text(record.method)),
+        ("host", |record, _| Text(record.host)),
         ("path", |record, _| Text(line::without_query(record.path))),
         ("protocol", |record, _| Text(record.protocol.as_bytes())),
         ("status", |record, _| Count(Some(record.status.into()))),
@@ -52,6 +53,7 @@ const FIELDS: [(&str, FieldReader); 28] = {
         ("bytes_in", |record, _| Count(Some(record.bytes_in))),
         ("bytes_out", |record, _| Count(Some(record.bytes_out))),
         ("user_agent", |record, _| Text(record.user_agent)),
+        ("t_auth", |record, _| Millis(record.t_auth)),
         ("t_connect", |record, _| Millis(record.t_connect)),
         ("t_ttfb", |record, _| Millis(record.t_ttfb)),
         ("t_total", |record, _| Millis(Some(record.t_total))),
@@ -217,6 +219,7 @@ mod tests {
             cluster: "app",
             endpoint: "10.0.0.1:80",
             method: b"GET",
+            host: b"shop.example",
             path: b"/a\"b",
             protocol: "HTTP/2",
             status: 503,
@@ -232,6 +235,7 @@ mod tests {
             bytes_in: 3,
             bytes_out: 4,
             user_agent: b"curl/8",
+            t_auth: some,
             t_connect: some,
             t_ttfb: some,
             t_total: Duration::from_secs(1),

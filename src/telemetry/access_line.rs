@@ -36,6 +36,8 @@ pub struct AccessRecord<'a> {
     pub endpoint: &'a str,
     /// Method as received.
     pub method: &'a [u8],
+    /// Authority as received, with its port if it has one.
+    pub host: &'a [u8],
     /// Path as received, not decoded; the line omits everything from a `?` on.
     pub path: &'a [u8],
     /// Protocol, as `HTTP/1.1` or `HTTP/2`; `TCP` for a connection of a TCP listener, which has no method and no path.
@@ -48,7 +50,7 @@ pub struct AccessRecord<'a> {
     pub reason: Option<Reason>,
     /// Limit that ended the request, as `key: value`.
     pub limit: &'a str,
-    /// Fault of a request that was refused as malformed.
+    /// Why a request was refused as malformed, was denied, or could not be authenticated.
     pub cause: &'a str,
     /// Side that ended the request.
     pub terminated_by: TerminatedBy,
@@ -66,6 +68,8 @@ pub struct AccessRecord<'a> {
     pub bytes_out: u64,
     /// `user-agent` as received.
     pub user_agent: &'a [u8],
+    /// Time spent on checking credentials; none if there was no such check.
+    pub t_auth: Option<Duration>,
     /// Time to connect; none if a pooled connection was used.
     pub t_connect: Option<Duration>,
     /// Time from the end of the request head to the response head.
@@ -87,6 +91,7 @@ impl Default for AccessRecord<'_> {
             cluster: "",
             endpoint: "",
             method: b"",
+            host: b"",
             path: b"",
             protocol: "",
             status: 0,
@@ -102,6 +107,7 @@ impl Default for AccessRecord<'_> {
             bytes_in: 0,
             bytes_out: 0,
             user_agent: b"",
+            t_auth: None,
             t_connect: None,
             t_ttfb: None,
             t_total: Duration::ZERO,
@@ -382,6 +388,7 @@ pub(crate) fn json_start(out: &mut Vec<u8>, date: &mut LogDateCache, record: &Ac
     string(out, ",\"cluster\":", record.cluster.as_bytes());
     string(out, ",\"endpoint\":", record.endpoint.as_bytes());
     string(out, ",\"method\":", record.method);
+    string(out, ",\"host\":", record.host);
     string(out, ",\"path\":", without_query(record.path));
     string(out, ",\"protocol\":", record.protocol.as_bytes());
     count(out, ",\"status\":", u64::from(record.status));
@@ -407,6 +414,7 @@ pub(crate) fn json_start(out: &mut Vec<u8>, date: &mut LogDateCache, record: &Ac
     count(out, ",\"bytes_in\":", record.bytes_in);
     count(out, ",\"bytes_out\":", record.bytes_out);
     string(out, ",\"user_agent\":", record.user_agent);
+    time(out, ",\"t_auth\":", record.t_auth);
     time(out, ",\"t_connect\":", record.t_connect);
     time(out, ",\"t_ttfb\":", record.t_ttfb);
     time(out, ",\"t_total\":", Some(record.t_total));
@@ -464,8 +472,13 @@ pub(crate) fn text(
         out.extend_from_slice(b" bytes_in=");
         number(out, record.bytes_in);
     }
+    time(out, " t_auth=", record.t_auth);
     time(out, " t_connect=", record.t_connect);
     time(out, " t_ttfb=", record.t_ttfb);
+    // A custom field of this name may be older than the built-in one, and a line must not have a key twice.
+    if record.fields.iter().all(|(field, _)| *field != "host") {
+        name(out, " host=", record.host);
+    }
     name(out, " user_agent=", record.user_agent);
     name(out, " id=", record.request_id);
     name(out, " trace=", record.trace_id);
@@ -626,6 +639,28 @@ mod tests {
     }
 
     #[test]
+    fn a_text_line_has_one_host_even_beside_a_custom_field_of_that_name() {
+        let with_host = AccessRecord {
+            host: b"shop.example",
+            t_auth: Some(Duration::from_micros(2500)),
+            ..record()
+        };
+        let (text, _) = lines(&with_host);
+        assert!(
+            text.contains(" t_auth=2.500 t_ttfb=12.045 host=shop.example "),
+            "{text}"
+        );
+        let (text, _) = lines(&AccessRecord {
+            fields: &[("host", b"custom")],
+            ..with_host
+        });
+        assert!(
+            text.ends_with(" host=custom\n") && !text.contains("shop.example"),
+            "{text}"
+        );
+    }
+
+    #[test]
     fn the_date_changes_with_the_second() {
         let mut date = LogDateCache::default();
         let mut out = Vec::new();
@@ -686,7 +721,7 @@ mod tests {
         ) {
             let fields = [(name.as_str(), bytes.as_slice())];
             let record = AccessRecord {
-                time: micros, method: &bytes, path: &bytes, user_agent: &bytes, request_id: &bytes, trace_id: &bytes,
+                time: micros, method: &bytes, host: &bytes, path: &bytes, user_agent: &bytes, request_id: &bytes, trace_id: &bytes,
                 listener: &name, route: &name, cluster: &name, endpoint: &name, status,
                 t_total: Duration::from_micros(micros), t_connect: Some(Duration::from_micros(micros)),
                 fields: &fields, ..AccessRecord::default()

@@ -184,6 +184,8 @@ pub struct RouteMetrics {
     pub(crate) name: Arc<str>,
     /// True if its series have the label `direction="outbound"`.
     pub(crate) is_outbound: bool,
+    /// True if a scrape leaves out the number and the durations of its requests.
+    pub(crate) hides_requests: AtomicBool,
     pub(crate) cells: Sharded<RouteBlock>,
     pub(crate) quiet_rounds: AtomicU8,
     pub(crate) policies: Sharded<PolicyBlock>,
@@ -203,6 +205,7 @@ impl RouteMetrics {
         Self {
             name,
             is_outbound: false,
+            hides_requests: AtomicBool::new(false),
             cells: Sharded::new(layout),
             quiet_rounds: AtomicU8::new(0),
             policies: Sharded::new(layout),
@@ -212,6 +215,12 @@ impl RouteMetrics {
             unanswered: Unanswered::default(),
             recent: TrafficWindow::default(),
         }
+    }
+
+    /// Keeps this route's requests out of the series about clients' requests, where a sum would count each user twice.
+    pub fn hide_requests(&self) {
+        // Ordering: Relaxed; it only chooses what is shown.
+        self.hides_requests.store(true, Ordering::Relaxed);
     }
 
     /// Notes a request that has passed `allow` by the address of a proxy. One example is enough, so no worker waits here.

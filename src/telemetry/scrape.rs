@@ -19,7 +19,7 @@ use super::transactions::{RESULTS, STEP_RESULTS, TransactionMetrics};
 use super::zeros::ShownZeros;
 
 impl Scrape {
-    pub(crate) fn route(&mut self, route: &RouteMetrics) {
+    fn requests(&mut self, route: &RouteMetrics) {
         let name = &*route.name;
         if !self.skips(names::REQUESTS) {
             for (code, outcome, count) in
@@ -29,6 +29,14 @@ impl Scrape {
             }
         }
         route.cells.export(self, &[name]);
+    }
+
+    pub(crate) fn route(&mut self, route: &RouteMetrics) {
+        let name = &*route.name;
+        // Ordering: Relaxed; it only chooses what is shown.
+        if !route.hides_requests.load(Ordering::Relaxed) {
+            self.requests(route);
+        }
         if let Some(cache) = route.cache.get() {
             cache.export(self, &[name]);
         }

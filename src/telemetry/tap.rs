@@ -3,7 +3,7 @@
 //! A worker applies each watcher's filter and rate before it formats anything, and then hands the line to a bounded queue.
 //!
 //! Invariants: a worker never waits for a watcher; a request that matches is either queued or counted as dropped; a line has
-//! no query, and no header but the IDs of request and trace.
+//! no query, and no header but the host, the user's verified name, and the IDs of request and trace.
 
 use std::num::NonZeroU32;
 use std::ops::RangeInclusive;
@@ -41,7 +41,10 @@ impl TapFilter {
         let attempts = || timeline.attempts.iter();
         let has_cluster = |name| record.cluster == name || attempts().any(|at| &*at.cluster == name);
         let has_endpoint = |address| attempts().any(|at| &*at.endpoint == address);
-        self.route.as_deref().is_none_or(|route| route == record.route)
+        // Authentication requests would show each user twice, so they appear only to a watcher who names their destination.
+        let names_destination = self.route.is_some() || self.cluster.is_some() || self.endpoint.is_some();
+        (names_destination || !timeline.is_to_login_service)
+            && self.route.as_deref().is_none_or(|route| route == record.route)
             && (self.statuses.is_empty() || self.statuses.iter().any(|range| range.contains(&record.status)))
             && (self.request_id.as_ref()).is_none_or(|id| ids.contains(&id.as_bytes()))
             && self.cluster.as_deref().is_none_or(has_cluster)

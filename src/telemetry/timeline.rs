@@ -37,6 +37,8 @@ impl AttemptKind {
 /// What a request waits for, other than an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WaitKind {
+    /// The check of its credentials.
+    Authentication,
     /// An injected delay.
     Fault,
     /// A place under the limits of the cluster.
@@ -56,6 +58,7 @@ pub enum WaitKind {
 impl WaitKind {
     const fn name(self) -> &'static str {
         match self {
+            Self::Authentication => "authentication",
             Self::Fault => "fault",
             Self::Queue => "queue",
             Self::Hold => "hold",
@@ -117,6 +120,10 @@ pub struct Timeline {
     pub(crate) span: Option<(Moment, Moment)>,
     /// A tap was open when the request arrived, so nothing is missing.
     pub is_watched: bool,
+    /// This is the proxy's own request to an authentication service.
+    pub is_to_login_service: bool,
+    /// Verified name of the user.
+    pub user: Box<[u8]>,
     /// Word for the rule or the setting that stopped a retry.
     pub retry_refused: &'static str,
     /// `x-request-id` as it arrived, also if it is replaced: only this ID can be known before the request is sent.
@@ -221,6 +228,7 @@ impl Timeline {
     /// Writes the fields for a line of the tap.
     pub(crate) fn tap_json(&self, out: &mut Vec<u8>) {
         string(out, ",\"client_request_id\":", &self.client_request_id);
+        string(out, ",\"user\":", &self.user);
         let all: Vec<_> = self.attempts.iter().collect();
         json_attempts(out, ",\"all_attempts\":", &all, |out, attempt| {
             let start = self.span.map(|(arrived, _)| attempt.began.since(arrived));

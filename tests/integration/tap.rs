@@ -253,6 +253,51 @@ async fn a_cluster_with_a_leader_shows_holds_and_consistency() {
     assert!(write["waits"]["hold"].is_number(), "{write}");
 }
 
+fn with_sign_on(app: &Upstream, login: &Upstream) -> String {
+    let allow = "    allow: { forward_auth: { cluster: login, copy: x-user } }\n";
+    let more = format!("  login: {{ endpoints: [{}] }}\n", login.address());
+    with(allow, &more, &[app.address()])
+}
+
+#[tokio::test]
+async fn the_verified_user_is_shown_and_authentication_requests_only_on_demand() {
+    let (app, login) = (Upstream::named("app"), crate::edge::forward_auth::login_service());
+    let proxy = proxy(&(with_sign_on(&app, &login) + "telemetry: { access_log: off }\n")).await;
+    let mut of_login = Tap::open(&proxy, "cluster=login").await;
+    let all = watching(&proxy, "--count 1");
+    ask(
+        proxy.web(),
+        "GET",
+        "/cart",
+        "cookie: s=ada\r\nx-user: bob\r\n",
+        b"",
+    )
+    .await;
+    let text = String::from_utf8(ended(all).await.stdout).unwrap();
+    assert!(text.contains(" GET /cart -> 200 "), "{text}");
+    assert!(
+        text.contains(" host=test.example client=127.0.0.1 user=ada "),
+        "{text}"
+    );
+    assert_eq!(of_login.next().await["route"], "forward_auth/login");
+}
+
+#[tokio::test]
+async fn a_client_that_gives_up_during_authentication_shows_that_wait() {
+    let (app, login) = (Upstream::named("app"), Upstream::stalls());
+    let proxy = proxy(&with_sign_on(&app, &login)).await;
+    let mut tap = Tap::open(&proxy, "").await;
+    let mut client = Client::connect(proxy.web()).await;
+    client.send(request("GET", "/", "", b"")).await;
+    eventually("the authentication request", || login.connections() > 0).await;
+    // Shorter waits are not shown.
+    tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+    drop(client);
+    let left = tap.next().await;
+    assert!(left["waits"]["authentication"].is_number(), "{left}");
+    assert!(left["t_auth"].as_f64().unwrap() >= 1.0, "{left}");
+}
+
 #[tokio::test]
 async fn only_an_operator_may_watch_and_only_while_being_one() {
     let app = Upstream::named("app");

@@ -14,8 +14,8 @@ use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
 
 use crate::edge::forward_auth;
 use crate::edge::hashing::HashingTurn;
-use crate::request::Request;
 use crate::request::cx::{RequestCx, RequestPermit};
+use crate::request::{Request, logged_headers};
 use bellwether_headers::Headers;
 use bellwether_message::jwt::BearerToken;
 use bellwether_message::users::BasicLogin;
@@ -126,7 +126,9 @@ pub(crate) async fn check(
     cx.replay.withhold_trailers(copied());
     let mut refusal = AccessRefusal::Address;
     for (index, rule) in rules.iter().enumerate() {
-        match (try_rule(request, cx, rule, headers).await, &mut cx.edge) {
+        let tried = try_rule(request, cx, rule, headers).await;
+        cx.end_authentication();
+        match (tried, &mut cx.edge) {
             (Ok(verified), Some(edge)) => {
                 cx.permit = Some(RequestPermit::new(request.entered, headers, Some(index)));
                 copied().for_each(|name| headers.remove_every_spelling(name));
@@ -136,11 +138,11 @@ pub(crate) async fn check(
                     }
                     cx.replay.withhold_trailers(&PATH_OVERRIDES);
                 }
-                edge.identity = verified.headers;
-                edge.write_identity(headers);
+                headers.insert_all(&verified.headers);
                 edge.user = verified.user;
                 edge.admitted_by = index;
                 edge.is_allowed = true;
+                keep_identity(cx, rule, verified.headers, headers);
                 // A slow login must not use up the service's time, and count against it.
                 cx.upstream.began = cx.worker.tools.wheel.now();
                 if rule.networks.restricts() {
@@ -156,6 +158,16 @@ pub(crate) async fn check(
         AccessRefusal::Address if rules.iter().any(|rule| rule.peers.is_some()) => AccessRefusal::Peer,
         refusal => refusal,
     })
+}
+
+/// Keeps the headers that `rule` has verified, for the log and for the steps that write them to the request again.
+fn keep_identity(cx: &mut RequestCx, rule: &AccessRule, verified: HeaderMap, headers: &Headers) {
+    logged_headers::keep_verified(cx, &verified, headers);
+    if let Some(edge) = &mut cx.edge {
+        let redacted = &cx.view.snapshot.redacted_headers;
+        edge.authentication.note_user(rule, &verified, redacted);
+        edge.identity = verified;
+    }
 }
 
 /// Tells `status` of a peer that has passed by its own address, on behalf of a client whose address no entry lists.
@@ -187,6 +199,9 @@ async fn try_rule(
     if !rule.admits_connection(cx.client_ip, cx.view.facts.peer.as_deref()) {
         return Err(AccessRefusal::Address);
     }
+    if rule.needs_request() {
+        cx.begin_authentication();
+    }
     let mut verified = VerifiedClient::default();
     if let Some(users) = &rule.users {
         verified.user = Some(password(users, headers, cx.client_ip).await?);
@@ -195,11 +210,12 @@ async fn try_rule(
         verified = token(jwt, headers, cx.worker.since_epoch(cx.started)).await?;
     }
     if let Some(login) = &rule.login {
-        let response = forward_auth::ask(request, cx, login, headers)
-            .await
-            .map_err(|cause| {
-                AccessRefusal::Unavailable(format!("login service `{}`: {cause}", login.cluster).into())
-            })?;
+        cx.set_awaited_login(Some(login.route));
+        let asked = forward_auth::ask(request, cx, login, headers).await;
+        cx.set_awaited_login(None);
+        let response = asked.map_err(|cause| {
+            AccessRefusal::Unavailable(format!("login service `{}`: {cause}", login.cluster).into())
+        })?;
         if !response.status().is_success() {
             let response = forward_auth::refusal(request, cx, login, headers, response);
             return Err(AccessRefusal::Login(Box::new(response)));

@@ -4,6 +4,7 @@ use http::{HeaderMap, HeaderValue, header};
 
 use crate::cache::CacheRequest;
 use crate::files::body::FileBody;
+use crate::request::authentication::Authentication;
 use bellwether_headers::{HeaderFlags, Headers, ValueRef};
 use bellwether_message::compression::ContentCoding;
 use bellwether_message::forwarded::Scheme;
@@ -26,8 +27,9 @@ pub(crate) struct EdgeRequest {
     pub(crate) wants_html: bool,
     /// Scheme that the client used.
     pub(crate) scheme: Scheme,
-    /// Verified name, for the access log.
+    /// Name that came with a password, or the subject of a token.
     pub(crate) user: Option<String>,
+    pub(crate) authentication: Authentication,
     /// Index of the entry of `allow` that has admitted the request.
     pub(crate) admitted_by: usize,
     /// Headers that say who the client is: from claims and the login service, or for the login service.
@@ -86,6 +88,7 @@ impl EdgeRequest {
                 && list::weight(headers, header::ACCEPT, "text/html").is_some_and(|weight| weight > 0.0),
             scheme,
             user: None,
+            authentication: Authentication::default(),
             as_sent: None,
             admitted_by: 0,
             share: None,
@@ -128,6 +131,7 @@ impl EdgeRequest {
     pub(crate) fn for_same_request(&self) -> Self {
         Self {
             user: self.user.clone(),
+            authentication: Authentication::default(),
             as_sent: self.as_sent.clone(),
             identity: self.identity.clone(),
             proxy_credentials: self.proxy_credentials.clone(),
@@ -144,11 +148,6 @@ impl EdgeRequest {
     /// Field of the access log that says what the cache has done.
     pub(crate) fn cache_field(&self) -> Option<(&str, &[u8])> {
         Some(("cache", self.cache.result?.word().as_bytes()))
-    }
-
-    /// Field of the access log with the verified name.
-    pub(crate) fn user_field(&self) -> Option<(&str, &[u8])> {
-        Some(("user", self.user.as_ref()?.as_bytes()))
     }
 
     /// Sets the headers that say who the client is.

@@ -1,6 +1,7 @@
 //! The request to a login service: a GET with the client's headers, which describes the original in `x-forwarded-*`.
 //!
-//! It is a subrequest on a route of its own, so it has balancing, retries, a breaker and a log line.
+//! It is a subrequest on a route of its own, so it has balancing, retries and a breaker. It is not a request of a user, so
+//! the access log and the metrics about requests leave it out.
 //!
 //! Invariant: the login service has approved every reading of the path that the service gets.
 

@@ -282,7 +282,7 @@ impl std::ops::DerefMut for LazyRefusal {
 )]
 pub(crate) struct RequestRecord {
     pub(crate) user_agent: Option<Box<[u8]>>,
-    /// Kept only if the access log has custom fields, the listener HTTP/3, or the route an error page or edits of responses.
+    /// Authority as received; none if the request was refused before that was known.
     pub(crate) host: Option<TextValue>,
     /// Kept only if the access log shows headers.
     pub(crate) headers: Option<Box<LoggedHeaders>>,

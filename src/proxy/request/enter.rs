@@ -12,14 +12,13 @@ use http_body::Body as _;
 use crate::edge::edge_request::EdgeRequest;
 use crate::request::cx::RequestCx;
 use crate::request::view::{CALLED_ROUTE, ConnectionView, OWN_ROUTE};
-use crate::request::{control, extras, kubelet, passed, spans};
+use crate::request::{control, extras, kubelet, logged_headers, passed, spans};
 use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
 use bellwether_message::forwarded::{Scheme, Trust};
 use bellwether_message::grpc_web::WebCall;
 use bellwether_message::path::{PathDifference, Spellings};
 use bellwether_message::redirect::RedirectedRequest;
 use bellwether_message::replay::Replay;
-use bellwether_message::template::TemplateField;
 use bellwether_message::{etag, grpc, hygiene, path, readings, reverse, trace};
 use bellwether_route::RequestView;
 use bellwether_snapshot::edge::EdgeRules;
@@ -91,7 +90,7 @@ impl Entered {
         cx.move_to_route(index);
         let before = cx.edge.take();
         if let Some(rules) = &route.edge {
-            begin_edge(cx, rules, &self.host, headers);
+            begin_edge(cx, rules, headers);
         }
         // These come from headers that have been removed or changed since.
         if let (Some(edge), Some(before)) = (&mut cx.edge, before) {
@@ -99,9 +98,6 @@ impl Entered {
             if !before.edits.cached.is_empty() {
                 edge.edits.cached = before.edits.cached;
             }
-        }
-        if route.response_headers.uses(TemplateField::Host) {
-            cx.record.host = Some(self.host.clone());
         }
     }
 
@@ -253,6 +249,7 @@ pub(crate) fn enter(
         hygiene::join_cookies(headers);
     }
     let host = host_of(cx, &uri, headers, version)?;
+    cx.record.host = Some(host.clone());
     if uri.authority().is_some() && !headers.has(HeaderFlags::HOST) {
         headers.append(header::HOST, &host);
     }
@@ -317,9 +314,12 @@ pub(crate) fn enter(
     }
     cx.is_grpc = cx.method == Method::POST && version >= Version::HTTP_2 && grpc::is_grpc(headers);
     let route = cx.route_in(view).ok_or(Reason::NoRoute)?;
+    if cx.record.headers.is_some() {
+        logged_headers::keep_passed_on(&view.snapshot, cx, route, headers);
+    }
     if let Some(rules) = &route.edge {
         // Before the headers for this proxy are removed, and before the limit of the body: a 413 needs CORS too.
-        begin_edge(cx, rules, &host, headers);
+        begin_edge(cx, rules, headers);
         if rules.grpc_web {
             translate_grpc_web(cx, headers, &mut body);
         }
@@ -328,9 +328,6 @@ pub(crate) fn enter(
     match is_passed {
         true => passed::clean_request(view, headers),
         false => hygiene::clean_request(headers, view.hop.trust()),
-    }
-    if !route.response_headers.is_empty() && route.response_headers.uses(TemplateField::Host) {
-        cx.record.host = Some(host.clone());
     }
     if !body.is_end_stream() {
         cx.replay = content(cx, route, body)?;
@@ -549,14 +546,11 @@ fn content(cx: &RequestCx, route: &Route, body: RequestBody) -> Result<Replay, R
 
 #[cold]
 #[inline(never)]
-fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, host: &TextValue, headers: &mut Headers) {
+fn begin_edge(cx: &mut RequestCx, rules: &EdgeRules, headers: &mut Headers) {
     let scheme = cx.view.hop.client_scheme(headers, cx.client_ip);
     cx.edge = Some(Box::new(EdgeRequest::new(rules, headers, scheme)));
     if rules.compression.is_some() {
         etag::restore(headers);
-    }
-    if rules.error_page.is_some() {
-        cx.record.host = Some(host.clone());
     }
 }
 

@@ -4,6 +4,7 @@ use bellwether_core::Reason;
 use http::{HeaderName, HeaderValue, header};
 
 use crate::request::cx::RequestCx;
+use crate::request::logged_headers;
 use crate::request::view::{ConnectionView, RequestSource};
 use bellwether_headers::{HeaderFlags, Headers, TextValue, ValueRef};
 use bellwether_message::log_field::{LogTemplate, LoggedHeaders};
@@ -46,21 +47,16 @@ pub(crate) fn prepare(
     headers: &mut Headers,
 ) -> Result<(), Reason> {
     let is_logged = !view.snapshot.access_fields.is_empty();
-    if is_logged {
-        cx.record.host = Some(host.clone());
-        for template in templates(view).filter(|template| template.shows_headers()) {
-            template.keep_request(headers, cx.record.headers.get_or_insert_default());
-        }
-    }
+    logged_headers::keep_sent(&view.snapshot, cx, headers);
     let Some(listener) = view.listener() else {
         return Ok(());
     };
-    if listener.http3.is_some() && !is_logged {
-        cx.record.host = Some(host.clone());
-    }
     // Also from trusted proxies: the application takes it for what this proxy has verified.
     if listener.names_peer && headers.has(HeaderFlags::FORWARDED) {
         headers.remove_every_spelling(&CLIENT_CERT);
+    }
+    if listener.names_peer {
+        logged_headers::keep_client_cert(cx);
     }
     listener
         .trusted

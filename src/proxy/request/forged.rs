@@ -5,7 +5,7 @@
 
 use bellwether_headers::Headers;
 use bellwether_headers::spelling::is_alike;
-use bellwether_snapshot::{OtherSpelling, Route};
+use bellwether_snapshot::{OtherSpelling, Route, Snapshot};
 use http::HeaderName;
 
 use super::Request;
@@ -50,6 +50,17 @@ pub(super) fn remove_before_shared_endpoints(request: &Request<'_>, headers: &mu
             headers.remove_every_spelling(name);
         }
     }
+}
+
+/// True if a client's own value of this identity header reaches the service behind `route`.
+pub(super) fn passes_on(snapshot: &Snapshot, route: &Route, name: &HeaderName) -> bool {
+    let is_same = |other: &HeaderName| is_alike(other.as_ref(), name.as_ref());
+    let is_removed = all(route).iter().any(is_same) || route.request_headers.replaced().any(is_same);
+    let is_trusted = || {
+        let mut identities = snapshot.identities.iter();
+        identities.any(|identity| is_same(&identity.name) && identity.is_trusted_behind(route, snapshot))
+    };
+    !is_removed && !is_filled_by(route, name) && !is_trusted()
 }
 
 /// True if the request has this header, and none of its routes has filled it.

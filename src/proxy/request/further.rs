@@ -37,6 +37,7 @@ pub(crate) async fn check(
         if let (Some(own), Some(edge)) = (&mut cx.edge, edge) {
             own.is_allowed &= edge.is_allowed;
             own.user = own.user.take().or(edge.user);
+            own.authentication.add(edge.authentication);
             own.edits.cookies.extend(edge.edits.cookies);
         }
         if ended.is_some() {

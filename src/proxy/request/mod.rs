@@ -1,6 +1,7 @@
 //! A request before and after its action: its context, its route, its limits and its record.
 
 pub(crate) mod admit;
+pub(crate) mod authentication;
 pub(crate) mod breaker;
 pub(crate) mod caller;
 mod control;
@@ -13,6 +14,7 @@ mod forged;
 pub(crate) mod further;
 pub(crate) mod hold;
 mod kubelet;
+pub(crate) mod logged_headers;
 pub(crate) mod lost;
 pub(crate) mod operation;
 pub(crate) mod overload;

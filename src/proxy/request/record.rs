@@ -14,7 +14,7 @@ use http::{Response, Version};
 use crate::request::cx::{RequestCx, RoutedTo, Timings};
 use crate::request::subrequest::peer_at;
 use crate::request::view::{ConnectionView, PROBE_ROUTE};
-use crate::request::{extras, spans};
+use crate::request::{extras, logged_headers, spans};
 use crate::worker::Worker;
 use bellwether_headers::Headers;
 use bellwether_message::log_field::LogValues;
@@ -25,6 +25,9 @@ use bellwether_telemetry::{
     ServedBy, Timeline,
 };
 use bellwether_wire::{Early, Inbound};
+
+/// Entry of a log line's `fields` with the verified name.
+const USER: &str = "user";
 
 impl RequestCx {
     /// Ends the request for this reason.
@@ -84,6 +87,7 @@ impl RequestCx {
 
     /// Ends a request that is dropped unfinished: its client has disconnected, or a drain has run out of time.
     fn abandon(&mut self) {
+        self.end_authentication();
         let (ending, reason) = match self.record.ttfb {
             _ if self.worker.cut_off.is_draining() => (Ending::EndedByProxy, Reason::Draining),
             Some(_) => (Ending::ClientLeftAnswer, Reason::ClientClosed),
@@ -176,14 +180,17 @@ impl RequestCx {
                 })
             })
             .collect();
-        // A custom field of this name may be older than the cache, and keeps its meaning.
-        let cache = (self.edge.as_ref().and_then(|edge| edge.cache_field()))
-            .filter(|(own, _)| wanted.iter().all(|(name, _)| **name != **own));
+        // A custom field of such a name may be older than the proxy's own, and keeps its meaning.
+        let is_free = |own: &str| wanted.iter().all(|(name, _)| **name != *own);
+        let cache = (self.edge.as_ref().and_then(|edge| edge.cache_field())).filter(|(own, _)| is_free(own));
+        // The name from a password or a token is certain, so no custom field hides it.
+        let user = (self.user_of_credentials()).or_else(|| self.user_of_header().filter(|_| is_free(USER)));
         let fields: Vec<(&str, &[u8])> = wanted
             .iter()
             .zip(&rendered)
             .map(|((name, _), value)| (&**name, &**value))
-            .chain(self.edge.as_ref().and_then(|edge| edge.user_field()))
+            .filter(|(name, _)| user.is_none() || *name != USER)
+            .chain(user.map(|user| (USER, user)))
             .chain(cache)
             .collect();
         let limit = self
@@ -192,6 +199,10 @@ impl RequestCx {
             .get()
             .filter(|limit| self.record.reason == Some(limit.reason()));
         let limit = limit.map(|limit| limit.to_string());
+        let is_cause_logged = || {
+            self.refusal.is_about_request
+                || matches!(self.record.reason, Some(Reason::Denied | Reason::AuthUnavailable))
+        };
         let record = AccessRecord {
             time,
             request_id: self.request_id.as_str().as_bytes(),
@@ -205,6 +216,7 @@ impl RequestCx {
             cluster: values.cluster,
             endpoint: values.endpoint,
             method: method.as_bytes(),
+            host: values.host.as_bytes(),
             path: path.as_bytes(),
             protocol: match self.version {
                 Version::HTTP_3 => "HTTP/3",
@@ -220,7 +232,7 @@ impl RequestCx {
                 .refusal
                 .detail
                 .as_deref()
-                .filter(|_| self.refusal.is_about_request || self.record.reason == Some(Reason::Denied))
+                .filter(|_| is_cause_logged())
                 .unwrap_or(""),
             terminated_by: self.record.reason.map_or(TerminatedBy::None, Reason::fault),
             phase: self.phase.get(),
@@ -230,6 +242,7 @@ impl RequestCx {
             bytes_in: self.replay.received(),
             bytes_out: self.record.bytes_out,
             user_agent: self.record.user_agent.as_deref().unwrap_or_default(),
+            t_auth: self.authentication_time(),
             t_connect: self.record.connect,
             t_ttfb: self.record.ttfb,
             t_total: total,
@@ -275,7 +288,7 @@ impl Drop for RequestCx {
         let is_lost = self
             .record
             .reason
-            .is_some_and(|reason| self.count_for_status(reason, now));
+            .is_some_and(|reason| self.count_for_status(reason, now) || self.gave_up_on_login());
         let metrics = self.metrics();
         if self.route.is_none() {
             metrics.request_started(self.worker.id);
@@ -324,6 +337,9 @@ impl Drop for RequestCx {
         } else {
             metrics.request_ended(self.worker.id, &end);
         }
+        if self.record.headers.is_some() {
+            logged_headers::keep_filled(self);
+        }
         let settings = self
             .view
             .snapshot
@@ -332,6 +348,11 @@ impl Drop for RequestCx {
             .filter(|_| self.view.is_logged() && self.route().is_none_or(|route| route.is_logged));
         if let Some(mut timeline) = self.timeline.finish(self.started, now) {
             timeline.detail = self.refusal.detail.clone().filter(|_| self.record.is_error);
+            if timeline.is_watched {
+                let user = self.user_of_credentials().or_else(|| self.user_of_header());
+                timeline.user = user.unwrap_or_default().into();
+                timeline.is_to_login_service = self.is_to_login_service();
+            }
             self.write_line(settings, Some(&timeline), total);
         } else if settings.is_some() {
             self.write_line(settings, None, total);

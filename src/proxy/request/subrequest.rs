@@ -1,7 +1,7 @@
 //! Requests of the proxy itself: steps of transactions, copies of writes, questions to login services.
 //!
-//! They bring their route, and then take the path of every other request. So they have load balancing, leaders, TLS, limits,
-//! metrics, spans and a log line.
+//! They bring their route, and then take the path of every other request. So they have load balancing, leaders, TLS, limits
+//! and spans. Their route decides whether they are logged and exported as requests.
 
 use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};

@@ -339,6 +339,7 @@ fn build(mut cx: CompileContext<'_>, generation: u64) -> Option<Compiled> {
             tracing,
             access_log: telemetry.access_log,
             access_fields: telemetry.access_fields,
+            redacted_headers: telemetry.redacted_headers,
         },
         plan: Plan {
             discovery: clusters

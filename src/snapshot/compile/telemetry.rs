@@ -21,6 +21,7 @@ const ALWAYS_REDACTED: [&str; 4] = ["authorization", "cookie", "set-cookie", "pr
 pub(crate) struct CompiledTelemetry {
     pub(crate) access_log: Option<AccessSettings>,
     pub(crate) access_fields: Arc<[(Arc<str>, LogTemplate)]>,
+    pub(crate) redacted_headers: Arc<[http::HeaderName]>,
     pub(crate) access_output: Option<AccessOutput>,
     pub(crate) metrics: Option<MetricsSettings>,
     pub(crate) log: LogSettings,
@@ -36,8 +37,10 @@ pub(crate) fn all(cx: &mut CompileContext<'_>) -> CompiledTelemetry {
         .value
         .as_ref()
         .map(|log| access_fields(log, cx));
+    let redacted = (telemetry.access_log.value.iter()).flat_map(|log| log.redact.iter());
     CompiledTelemetry {
         access_log,
+        redacted_headers: redacted.map(|name| name.value.clone()).collect(),
         access_fields: access_fields.unwrap_or_default(),
         access_output,
         metrics: telemetry

@@ -300,8 +300,11 @@ fn to_login_service(
 ) -> Option<CompiledRoute> {
     let written = login_route(cluster, cx.out)?;
     let mut made = one(index, &written, &written.policy, cx)?;
-    let edge = Arc::get_mut(&mut made.route)?.edge.get_or_insert_default();
-    edge.is_to_login_service = true;
+    let route = Arc::get_mut(&mut made.route)?;
+    route.edge.get_or_insert_default().is_to_login_service = true;
+    // Each of its requests is a step of a user's request, which is logged and counted already.
+    route.is_logged = false;
+    route.metrics.hide_requests();
     Some(made)
 }
 

@@ -12,7 +12,8 @@ use crate::support::upstream::Upstream;
 const RULE: &str = "{ forward_auth: { cluster: login, path: '/verify?group=a', copy: [x-user, x-email, x-forwarded-user] } }";
 const FORGED: &str = "x-user: forged\r\nX_User: forged\r\nx-email: forged\r\nx-forwarded-user: forged\r\n";
 
-fn login_service() -> Upstream {
+/// Admits the cookie `s=ada` as the user `ada`.
+pub(crate) fn login_service() -> Upstream {
     Upstream::each(|mut peer| async move {
         while let Some(request) = peer.request().await? {
             let (status, fields) = match request.fields.get("cookie") {

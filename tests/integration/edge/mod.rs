@@ -7,7 +7,7 @@ pub(crate) mod claims;
 mod compression;
 mod file_aliases;
 mod files;
-mod forward_auth;
+pub(crate) mod forward_auth;
 pub(crate) mod jwt;
 mod login_limits;
 mod paths;

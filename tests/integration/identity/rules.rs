@@ -137,10 +137,15 @@ async fn a_sidecar_names_the_caller_and_believes_nobody_else() {
         ("sidecar", &[], None),
         ("edge", &[WEB], Some(&passed)),
     ] {
-        let proxy = proxy(&shop.config(&format!("profile: {profile}\nroutes: [{{ cluster: app }}]\n"))).await;
+        let log = format!("{{ output: access.log, fields: {{ caller: '{{header:{NAME}}}' }} }}");
+        let rest =
+            format!("profile: {profile}\nroutes: [{{ cluster: app }}]\ntelemetry: {{ access_log: {log} }}\n");
+        let proxy = proxy(&shop.config(&rest)).await;
         let answer = shop.client(&proxy, names).await.ask("GET", "/", &sent, b"").await;
         assert_eq!(answer.echoed(NAME).as_ref(), expected, "{profile} {names:?}");
         assert_eq!(answer.text().matches("URI=").count(), expected.iter().count());
+        let line = proxy.logged(|_| true).await;
+        assert_eq!(line["fields"]["caller"], expected.map_or("", String::as_str));
     }
 }
 
