@@ -24,7 +24,7 @@ class Prometheus:
     def __init__(self, directory: pathlib.Path, target: int, speed: float) -> None:
         self.speed = speed
         [self.port] = free_ports(1)
-        durations = r"(\[|for: |offset )(\d+)([smhd])\b"
+        durations = r"(\[|(?<=[smhd]):|for: |interval: |offset )(\d+)([smhd])\b"
         rules = re.sub(durations, lambda found: found[1] + self.scaled(int(found[2]) * SECONDS[found[3]]), RULES.read_text())
         (directory / RULES.name).write_text(rules)
         config = {

@@ -1,6 +1,8 @@
 # `promtool test rules alert-tests.yaml`. Each case has series that must cause the alert, and similar ones that must not.
+# tests/alerts runs the rules that page over the recorded metrics of a real proxy.
 rule_files: [bellwether-alerts.yaml, controller-alerts.yaml]
 evaluation_interval: 30s
+group_eval_order: [bellwether-pages, bellwether, bellwether-controller]
 tests:
   - name: a breaker that stays open, also while it probes
     interval: 30s
@@ -22,11 +24,11 @@ tests:
       - eval_time: 150s
         alertname: BellwetherBreakerOpen
         exp_alerts:
-          - exp_labels: { severity: page, instance: a, scope: route, route: pay }
+          - exp_labels: { severity: ticket, instance: a, scope: route, route: pay }
             exp_annotations:
               summary: The circuit breaker of route pay is open
               description: &fails The service fails, as seen from a. The breaker closes by itself when the service is back.
-          - exp_labels: { severity: page, instance: a, scope: cluster, cluster: db }
+          - exp_labels: { severity: ticket, instance: a, scope: cluster, cluster: db }
             exp_annotations: { summary: The circuit breaker of cluster db is open, description: *fails }
       - { eval_time: 3m, alertname: BellwetherBreakerOpen, exp_alerts: [] }
   - name: an ejection that lasts, also if the endpoint returns for a moment
@@ -59,49 +61,66 @@ tests:
           - { labels: '{alertname="BellwetherCertificateExpires",name="old"}', value: 1 }
           - { labels: '{alertname="BellwetherConnectionsRefused",reason="limit_per_ip"}', value: 1 }
   - name: a problem that users notice, also if its kind changes
+    interval: 30s
+    input_series:
+      - { series: 'bellwether_problems{instance="a",subject="pay",kind="hanging",severity="waiting"}', values: 1 stale }
+      - { series: 'bellwether_problems{instance="a",subject="pay",kind="breaker_open",severity="refusing"}', values: _ 1 1 1 stale }
+      - { series: 'bellwether_problems{instance="a",subject="twice",kind="requests_fail",severity="refusing"}', values: _ 1 1 stale }
+      - { series: 'bellwether_problems{subject="idle",kind="breaker_open",severity="later"}', values: 1+0x6 }
+      - { series: 'bellwether_problems{subject="search",kind="endpoints_out",severity="covered"}', values: 1+0x6 }
+      - { series: 'bellwether_problems{subject="held",kind="forced_open",severity="refusing"}', values: 1+0x6 }
+    alert_rule_test:
+      - eval_time: 90s
+        alertname: BellwetherUsersAffected
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a, subject: pay }
+            exp_annotations:
+              summary: Users of pay get errors or wait (breaker_open)
+              description: "`bellwether status` on a says why, and what to do."
+      - { eval_time: 3m, alertname: BellwetherUsersAffected, exp_alerts: [] }
+  - name: a problem that nobody is seen to notice is a ticket, and maintenance is not even that
     interval: 1m
     input_series:
-      - { series: 'bellwether_problems{subject="pay",kind="hanging",severity="waiting"}', values: 1 stale }
-      - { series: 'bellwether_problems{subject="pay",kind="breaker_open",severity="refusing"}', values: _ 1 1 stale }
-      - { series: 'bellwether_problems{subject="idle",kind="breaker_open",severity="later"}', values: 1+0x3 }
-      - { series: 'bellwether_problems{subject="search",kind="endpoints_out",severity="covered"}', values: 1+0x3 }
-      - { series: 'bellwether_problems{subject="held",kind="forced_open",severity="refusing"}', values: 1+0x3 }
+      - { series: 'bellwether_problems{subject="used",kind="down",severity="refusing"}', values: 1+0x12 }
+      - { series: 'bellwether_endpoints{cluster="used",state="available"}', values: 0+0x12 }
+      - { series: 'bellwether_upstream_attempts_total{cluster="used",code="none"}', values: 0+9x12 }
+      - { series: 'bellwether_problems{subject="unused",kind="down",severity="refusing"}', values: 1+0x12 }
+      - { series: 'bellwether_endpoints{cluster="unused",state="available"}', values: 0+0x12 }
+      - { series: 'bellwether_problems{subject="blue",kind="down",severity="covered"}', values: 1+0x12 }
+      - { series: 'bellwether_problems{subject="users",kind="access_file",severity="refusing"}', values: 1+0x12 }
+      - { series: 'bellwether_problems{subject="web/max_connections",kind="connection_limit",severity="refusing"}', values: 1+0x12 }
+      - { series: 'bellwether_problems{subject="web/max_connections_per_ip",kind="connection_limit",severity="refusing"}', values: 1+0x12 }
+      - { series: 'bellwether_problems{subject="held",kind="forced_open",severity="refusing"}', values: 1+0x12 }
     promql_expr_test:
-      - expr: count by (subject) (ALERTS{alertstate="firing",alertname="BellwetherUsersAffected"})
-        eval_time: 2m
+      - expr: count by (severity, subject) (ALERTS{alertstate="firing"})
+        eval_time: 12m
         exp_samples:
-          - { labels: '{subject="pay"}', value: 1 }
-      - expr: count by (subject) (ALERTS{alertstate="firing",alertname="BellwetherUsersAffected"})
-        eval_time: 3m
-        exp_samples: []
-  - name: a cluster that is empty, unreachable or drained, but not one that responds with errors or that nobody needs
-    interval: 1m
+          - { labels: '{severity="page",subject="used"}', value: 1 }
+          - { labels: '{severity="page",subject="web/max_connections"}', value: 1 }
+          - { labels: '{severity="ticket",subject="web/max_connections_per_ip"}', value: 1 }
+          - { labels: '{severity="ticket",subject="unused"}', value: 1 }
+          - { labels: '{severity="ticket",subject="blue"}', value: 1 }
+          - { labels: '{severity="ticket",subject="users"}', value: 1 }
+  - name: failures that are rare or thinly spread page in the end, but not a few errors, a short outage or past maintenance
+    interval: 30s
     input_series:
-      - { series: 'bellwether_endpoints{cluster="empty",state="available"}', values: 0+0x3 }
-      - { series: 'bellwether_problems{subject="empty",kind="no_endpoint",severity="refusing"}', values: 1+0x3 }
-      - { series: 'bellwether_endpoints{cluster="refusing",state="available"}', values: 1+0x3 }
-      - { series: 'bellwether_problems{subject="refusing",kind="breaker_open",severity="refusing"}', values: 1+0x3 }
-      - { series: 'bellwether_upstream_attempts_total{cluster="refusing",code="none"}', values: 0+9x3 }
-      - { series: 'bellwether_endpoints{cluster="drained",state="available"}', values: 0+0x3 }
-      - { series: 'bellwether_endpoints{cluster="drained",state="draining"}', values: 1+0x3 }
-      - { series: 'bellwether_endpoints{cluster="panic",state="available"}', values: 0+0x3 }
-      - { series: 'bellwether_endpoints{cluster="panic",state="check_failed"}', values: 2+0x3 }
-      - { series: 'bellwether_upstream_attempts_total{cluster="panic",code="200",outcome="success"}', values: 0+9x3 }
-      - { series: 'bellwether_endpoints{cluster="errors",state="available"}', values: 1+0x3 }
-      - { series: 'bellwether_problems{subject="errors",kind="down",severity="refusing"}', values: 1+0x3 }
-      - { series: 'bellwether_upstream_attempts_total{cluster="errors",code="503"}', values: 0+9x3 }
-      - { series: 'bellwether_endpoints{cluster="blue",state="available"}', values: 0+0x3 }
-      - { series: 'bellwether_endpoints{cluster="blue",state="check_failed"}', values: 2+0x3 }
-      - { series: 'bellwether_problems{subject="blue",kind="down",severity="covered"}', values: 1+0x3 }
-      - { series: 'bellwether_endpoints{cluster="idle",state="available"}', values: 1+0x3 }
-      - { series: 'bellwether_problems{subject="idle",kind="down",severity="later"}', values: 1+0x3 }
+      - { series: 'bellwether_requests_total{route="rare",outcome="failure"}', values: 0 0 1 1 2 2 3 3 4 4 5 5 6 6 7 7 8 8 9 9 10 10 11 11 12 }
+      - { series: 'bellwether_requests_total{route="thin",outcome="success"}', values: 0+970x24 }
+      - { series: 'bellwether_requests_total{route="thin",outcome="failure"}', values: 0+30x24 }
+      - { series: 'bellwether_requests_total{route="few",outcome="success"}', values: 0+1x24 }
+      - { series: 'bellwether_requests_total{route="few",outcome="failure"}', values: 0 0 1 2 3 4+0x19 }
+      - { series: 'bellwether_requests_total{route="short",outcome="success"}', values: 0+700x24 }
+      - { series: 'bellwether_requests_total{route="short",outcome="failure"}', values: 0 0 300 600+0x21 }
+      - { series: 'bellwether_breaker_state{route="held",state="forced_open"}', values: 0 1+0x9 0+0x13 }
+      - { series: 'bellwether_requests_total{route="held",outcome="success"}', values: 0+0x10 900+900x13 }
+      - { series: 'bellwether_requests_total{route="held",outcome="failure"}', values: 0+900x11 9901+1x12 }
+      - { series: 'bellwether_requests_total{route="left",outcome="failure"}', values: 0 0 500 stale }
     promql_expr_test:
-      - expr: count by (cluster) (ALERTS{alertstate="firing",alertname="BellwetherNoEndpoint"})
-        eval_time: 3m
+      - expr: count by (alertname, route) (max_over_time(ALERTS{alertstate="firing",severity="page"}[12m]))
+        eval_time: 12m
         exp_samples:
-          - { labels: '{cluster="empty"}', value: 1 }
-          - { labels: '{cluster="refusing"}', value: 1 }
-          - { labels: '{cluster="drained"}', value: 1 }
+          - { labels: '{alertname="BellwetherErrorBudgetBurnsFast",route="rare"}', value: 1 }
+          - { labels: '{alertname="BellwetherErrorBudgetBurnsFast",route="thin"}', value: 1 }
   - name: many 404s, on a route with traffic
     interval: 1m
     input_series:
@@ -182,11 +201,15 @@ tests:
           - { labels: '{job="bad",alertname="BellwetherPoliciesNotInForce"}', value: 1 }
           - { labels: '{job="bad",alertname="BellwetherMeshStale"}', value: 1 }
           - { labels: '{job="bad",alertname="BellwetherPlainTextCallers"}', value: 1 }
-  - name: a proxy that crashes, but not a restart, a rollout, a scale-down or another program
+  - name: a proxy that crashes, but not the restart of a replica, a rollout, a scale-down or another program
     interval: 1m
     input_series:
       - { series: 'up{job="edge",instance="crashed"}', values: 1 1 0+0x18 }
       - { series: 'bellwether_build_info{job="edge",instance="crashed"}', values: 1 1 stale }
+      - { series: 'up{job="alone",instance="only"}', values: 1 1 0+0x18 }
+      - { series: 'bellwether_build_info{job="alone",instance="only"}', values: 1 1 stale }
+      - { series: 'up{job="edge",instance="healthy"}', values: 1+0x20 }
+      - { series: 'bellwether_build_info{job="edge",instance="healthy"}', values: 1+0x20 }
       - { series: 'up{job="edge",instance="restarted"}', values: 1 1 0 0 1+0x16 }
       - { series: 'bellwether_build_info{job="edge",instance="restarted"}', values: 1 1 stale _ 1+0x16 }
       - { series: 'up{job="edge",instance="scaled-down"}', values: 1 1 0 stale }
@@ -202,15 +225,16 @@ tests:
       - expr: count by (alertname, severity, job, instance) (max_over_time(ALERTS{alertstate="firing"}[20m]))
         eval_time: 20m
         exp_samples:
-          - { labels: '{alertname="BellwetherProxyDown",severity="page",job="edge",instance="crashed"}', value: 1 }
+          - { labels: '{alertname="BellwetherProxyDown",severity="ticket",job="edge",instance="crashed"}', value: 1 }
+          - { labels: '{alertname="BellwetherProxyDown",severity="page",job="alone",instance="only"}', value: 1 }
           - { labels: '{alertname="BellwetherProxiesMissing",severity="ticket",job="removed"}', value: 1 }
   - name: a proxy that stays down after its last metrics have left the range, beside one that returns
     interval: 1m
     input_series:
-      - { series: 'up{instance="down"}', values: 0+0x70 }
-      - { series: 'ALERTS{alertname="BellwetherProxyDown",instance="down"}', values: 1 stale }
-      - { series: 'up{instance="back"}', values: 0+0x9 1+0x60 }
-      - { series: 'ALERTS{alertname="BellwetherProxyDown",instance="back"}', values: 1 stale }
+      - { series: 'up{instance="down"}', values: _ 0+0x69 }
+      - { series: 'bellwether:unreachable{instance="down"}', values: '0' }
+      - { series: 'up{instance="back"}', values: _ 0+0x8 1+0x60 }
+      - { series: 'bellwether:unreachable{instance="back"}', values: '0' }
     promql_expr_test:
       - expr: count by (instance) (ALERTS{alertstate="firing"})
         eval_time: 70m
@@ -242,7 +266,7 @@ tests:
       - { series: 'bellwether_config_info{job="bellwether",workload="alone",hash="3"}', values: 1+0x16 }
       - { series: 'bellwether_config_info{job="bellwether-sidecars",workload="web",hash="4"}', values: 1+0x16 }
       - { series: 'bellwether_config_info{job="bellwether-sidecars",workload="web",hash="5"}', values: 1+0x16 }
-      - { series: 'bellwether_requests_total{workload="small",route="inbound",outcome="failure"}', values: 0+1x16 }
+      - { series: 'bellwether_requests_total{workload="small",route="inbound",outcome="failure"}', values: 0+2x16 }
       - { series: 'bellwether_requests_total{workload="large",route="inbound",outcome="success"}', values: 0+9000x16 }
     promql_expr_test:
       - expr: count by (alertname, workload) (ALERTS{alertstate="firing"})
@@ -251,3 +275,4 @@ tests:
           - { labels: '{alertname="BellwetherConfigsDiffer",workload="split"}', value: 1 }
           - { labels: '{alertname="BellwetherErrorBudgetBurns",workload="small"}', value: 1 }
           - { labels: '{alertname="BellwetherErrorBudgetBurnsFast",workload="small"}', value: 1 }
+          - { labels: '{alertname="BellwetherRequestsFail",workload="small"}', value: 1 }

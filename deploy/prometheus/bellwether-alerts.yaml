@@ -1,17 +1,138 @@
 # Alerts for Prometheus: `rule_files: [bellwether-alerts.yaml]`. Only names of docs/metrics.md occur (a test compares).
-# `page` wakes somebody, `ticket` can wait for the morning. Thresholds are starting points.
 # The labels `namespace`, `workload` and `pod` come from the Kubernetes scrape configuration in docs/monitoring.md, and are optional.
 groups:
+  # A page wakes somebody, so it needs evidence that users are affected, and that this has lasted for about a minute.
+  #
+  # A rate over a range would stretch an outage of five seconds to the length of that range. These rules therefore use `irate`, which
+  # looks only at the last two scrapes, and count how many quarters of a minute were bad.
+  - name: bellwether-pages
+    interval: 15s
+    rules:
+      # Routes whose circuit breaker an operator holds open. The breaker of a cluster has no route label, so its rejections name them.
+      - record: bellwether:maintenance
+        expr: |
+          group by (job, instance, route) (
+            max_over_time(bellwether_breaker_state{state="forced_open",route!=""}[45s]) > 0
+            or
+            irate(bellwether_request_rejections_total{reason="breaker_open"}[3m]) > 0
+              and on (job, instance) max_over_time(bellwether_breaker_state{state="forced_open",route=""}[45s]) > 0
+          )
+      # Requests of routes, and connections of TCP listeners, per second. `irate` goes on for a proxy that has left, so the series must
+      # still exist.
+      - record: bellwether:requests:irate
+        expr: |
+          sum by (job, namespace, workload, route, listener) (
+            irate(bellwether_requests_total[3m]) and bellwether_requests_total
+            or
+            irate(bellwether_tcp_connections_total[3m]) and bellwether_tcp_connections_total
+          )
+      # The failures among them that nobody has intended; absent while there are none.
+      # - The series of a status begins with its first failures, which `irate` cannot see. They count as those of half a minute.
+      # - A route that neither forwards nor rejects anything has a `direct_response`, whose status is as configured.
+      - record: bellwether:failures:irate
+        expr: |
+          sum by (job, namespace, workload, route, listener) (
+            (
+              irate(bellwether_requests_total{outcome="failure"}[3m]) and bellwether_requests_total{outcome="failure"}
+              or
+              bellwether_requests_total{outcome="failure"} / 30 and on (job, instance) count_over_time(bellwether_build_info[3m]) > 1
+            )
+            unless on (job, instance, route) bellwether:maintenance
+            unless on (job, instance, route) (
+              sum by (job, instance, route) (irate(bellwether_request_attempts_count[3m])) == 0
+              unless on (job, instance, route) irate(bellwether_request_rejections_total[3m]) > 0
+            )
+            or
+            irate(bellwether_tcp_connections_total{reason=~"no_endpoint|breaker_open|connect_.+|tls_failed|no_leader|isolated"}[3m])
+              and bellwether_tcp_connections_total
+          ) > 0
+      # The problems of `bellwether status` that users notice. Their kind changes during an incident, so it is no label here.
+      # - The first list has the kinds that are planned, or that can last without harm. BellwetherProblemLasts covers the latter.
+      # - `status` also reports a cluster that is down while nothing is sent to it, as at night or behind a route in maintenance. A request
+      #   that the proxy rejects has no attempt either, but its reason is then the kind of the problem, such as `no_leader`.
+      # - A fallback page is also what a route in maintenance serves.
+      - record: bellwether:problems:noticed
+        expr: |
+          group by (job, namespace, workload, pod, instance, subject) (
+            bellwether_problems{severity=~"refusing|waiting",
+              kind!~"forced_open|writes_paused|access_file|cache_stale|level_lowered|certificate_missing|queue|slow_machine|transactions_stuck",
+              subject!~".+/.+_per_ip"}
+            unless (
+              bellwether_problems{kind!~"fallback_page|leader_conflict|fenced|postgres_.+"} and on (job, instance, subject) label_replace(
+                bellwether_endpoints{state="available"} unless on (job, instance, cluster) (
+                  irate(bellwether_upstream_attempts_total[3m]) > 0
+                  or bellwether_upstream_in_flight > 0
+                  or bellwether_leader_waiting_requests > 0
+                ), "subject", "$1", "cluster", "(.+)")
+              unless on (job, instance, kind) label_replace(
+                irate(bellwether_request_rejections_total[3m]) > 0 unless on (job, instance, route) bellwether:maintenance,
+                "kind", "$1", "reason", "(.+)")
+            )
+            unless (
+              bellwether_problems{kind="fallback_page"} unless on (job, instance)
+                (irate(bellwether_fallbacks_total[3m]) > 0 unless on (job, instance, route) bellwether:maintenance)
+            )
+          )
+      # Targets that have served our metrics, whatever their job is called, and do not respond. A rollout or scale-down removes the
+      # target, so its `up` series ends instead of staying at 0. The rule's own series keeps it going after the first day.
+      - record: bellwether:unreachable
+        expr: |
+          up == 0 and on (job, pod, instance) (last_over_time(bellwether_build_info[1d]) or last_over_time(bellwether:unreachable[1h]))
+
+      # The least number of failures keeps a few errors on a quiet route from being a large share.
+      - alert: BellwetherRequestsFail
+        expr: |
+          clamp_max(sum_over_time(bellwether:failures:irate[75s]) / sum_over_time(bellwether:requests:irate[75s]), 1)
+          and count_over_time((bellwether:failures:irate / bellwether:requests:irate > 0.05)[75s:15s]) >= 5
+          and 15 * sum_over_time(bellwether:failures:irate[5m:15s]) >= 5
+        labels: { severity: page }
+        annotations:
+          summary: >-
+            {{ if $labels.route }}Route {{ $labels.route }} fails {{ $value | humanizePercentage }} of its requests
+            {{- else }}Listener {{ $labels.listener }} fails {{ $value | humanizePercentage }} of its connections{{ end }}
+          description: This has lasted for a minute. `bellwether status` says why, and what to do.
+      # This names the cause, and sees what no counter does, such as requests that still hang. A single error is a problem for some
+      # seconds, so three scrapes must have seen one, however far apart they are.
+      - alert: BellwetherUsersAffected
+        expr: |
+          count_over_time(bellwether:problems:noticed[45s:15s]) >= 3
+          and on (job, instance, subject)
+            sum by (job, instance, subject) (count_over_time(bellwether_problems{severity=~"refusing|waiting"}[3m])) >= 3
+        labels: { severity: page }
+        annotations:
+          summary: >-
+            Users of {{ $labels.subject }} get errors or wait
+            {{- range printf "bellwether_problems{instance=%q,subject=%q,severity=~'refusing|waiting'}"
+            $labels.instance $labels.subject | query | sortByLabel "kind" }} ({{ .Labels.kind }}){{ end }}
+          description: "`bellwether status` on {{ $labels.instance }} says why, and what to do."
+      # For failures that are too thinly spread for BellwetherRequestsFail. The objective is 99.9 % of requests without failure in
+      # 30 days. The long window says that it matters, the short one that it goes on, and the count that it was not one short outage.
+      - alert: BellwetherErrorBudgetBurnsFast
+        expr: |
+          sum_over_time(bellwether:failures:irate{route!=""}[5m]) / sum_over_time(bellwether:requests:irate[5m]) > 14.4 * 0.001
+          and sum_over_time(bellwether:failures:irate[1h]) / sum_over_time(bellwether:requests:irate[1h]) > 14.4 * 0.001
+          and count_over_time((bellwether:failures:irate / bellwether:requests:irate > 14.4 * 0.001)[15m:15s]) > 8
+          and 15 * sum_over_time(bellwether:failures:irate[1h:15s]) >= 10
+        labels: { severity: page }
+        annotations:
+          summary: "Route {{ $labels.route }} fails {{ $value | humanizePercentage }} of its requests"
+          description: At this rate the error budget of a month is gone in two days. Look at the reasons in the access log and at bellwether_upstream_failures_total.
+      # While another replica responds, users may well be served by it, and the alert of the same name below is a ticket.
+      - alert: BellwetherProxyDown
+        expr: bellwether:unreachable unless on (job, namespace, workload) bellwether_build_info
+        for: 45s
+        labels: { severity: page }
+        annotations:
+          summary: "Prometheus cannot reach the proxy {{ or $labels.pod $labels.instance }}, or any replica of it"
+          description: Check its process, its machine and the network. If you retired the proxy, remove it from the scrape targets.
+
+  # A ticket can wait for the morning. If one of these faults reaches users, the rules above page as well.
   - name: bellwether
     rules:
-      # A rollout or scale-down removes the target, so its `up` series ends instead of staying at 0. A target counts as a proxy once it
-      # has served our metrics, whatever its job is called. The alert's own series keeps it firing after that first day.
       - alert: BellwetherProxyDown
-        expr: |
-          up == 0 and on (job, pod, instance)
-            (last_over_time(bellwether_build_info[1d]) or last_over_time(ALERTS{alertname="BellwetherProxyDown"}[1h]))
+        expr: bellwether:unreachable and on (job, namespace, workload) bellwether_build_info
         for: 3m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations:
           summary: "Prometheus cannot reach the proxy {{ or $labels.pod $labels.instance }}"
           description: Check its process, its machine and the network. If you retired the proxy, remove it from the scrape targets.
@@ -23,38 +144,28 @@ groups:
         annotations:
           summary: "The job {{ $labels.job }} no longer has any proxy to scrape"
           description: Check the deployment and the scrape configuration. If you removed the proxies on purpose, this ends after a day.
-      # The objective here is 99.9 % of requests without failure in 30 days. A short and a long window together: the
-      # long one says that it matters, the short one that it is still going on.
-      - alert: BellwetherErrorBudgetBurnsFast
-        expr: |
-          sum by (job, namespace, workload, route) (rate(bellwether_requests_total{outcome="failure"}[5m]))
-            / sum by (job, namespace, workload, route) (rate(bellwether_requests_total[5m])) > 14.4 * 0.001
-          and
-          sum by (job, namespace, workload, route) (rate(bellwether_requests_total{outcome="failure"}[1h]))
-            / sum by (job, namespace, workload, route) (rate(bellwether_requests_total[1h])) > 14.4 * 0.001
-        labels: { severity: page }
-        annotations:
-          summary: "Route {{ $labels.route }} fails {{ $value | humanizePercentage }} of its requests"
-          description: At this rate the error budget of a month is gone in two days. Look at the reasons in the access log and at bellwether_upstream_failures_total.
       - alert: BellwetherErrorBudgetBurns
         expr: |
-          sum by (job, namespace, workload, route) (rate(bellwether_requests_total{outcome="failure"}[30m]))
-            / sum by (job, namespace, workload, route) (rate(bellwether_requests_total[30m])) > 6 * 0.001
-          and
-          sum by (job, namespace, workload, route) (rate(bellwether_requests_total{outcome="failure"}[6h]))
-            / sum by (job, namespace, workload, route) (rate(bellwether_requests_total[6h])) > 6 * 0.001
+          sum_over_time(bellwether:failures:irate{route!=""}[30m]) / sum_over_time(bellwether:requests:irate[30m]) > 6 * 0.001
+          and sum_over_time(bellwether:failures:irate[6h]) / sum_over_time(bellwether:requests:irate[6h]) > 6 * 0.001
+          and 15 * sum_over_time(bellwether:failures:irate[6h:15s]) >= 10
         labels: { severity: ticket }
         annotations:
           summary: "Route {{ $labels.route }} fails {{ $value | humanizePercentage }} of its requests"
           description: At this rate the error budget of a month is gone in five days.
-      # What `bellwether status` says, but for maintenance. The kind of a problem changes during an incident, so it is no label here.
-      - alert: BellwetherUsersAffected
-        expr: max by (job, namespace, workload, pod, instance, subject) (bellwether_problems{severity=~"refusing|waiting",kind!="forced_open"}) > 0
-        for: 2m
-        labels: { severity: page }
+      # What `status` calls serious without a sign that users notice, and a cluster that is down while they do not miss it.
+      - alert: BellwetherProblemLasts
+        expr: |
+          group by (job, namespace, workload, pod, instance, subject) (
+            bellwether_problems{severity=~"refusing|waiting",kind!~"forced_open|certificate_missing|transactions_stuck"}
+            or bellwether_problems{severity="covered",kind=~"no_endpoint|down|tls_failed"}
+          )
+          unless bellwether:problems:noticed
+        for: 10m
+        labels: { severity: ticket }
         annotations:
-          summary: "Users of {{ $labels.subject }} get errors or wait"
-          description: "`bellwether status` on {{ $labels.instance }} says why, and what to do."
+          summary: "{{ $labels.subject }} has had a problem for 10 minutes"
+          description: "`bellwether status` on {{ $labels.instance }} says which, and what to do."
       # A 404 is no failure, so no other rule sees a server that has lost its application. Routes on which it is usual are left out.
       - alert: BellwetherNotFoundShare
         expr: |
@@ -77,26 +188,6 @@ groups:
         annotations:
           summary: "Route {{ $labels.route }} responds to {{ $value | humanizePercentage }} of its calls with UNIMPLEMENTED"
           description: If the access log shows them at one endpoint, it may run another version or another service.
-      # The first half leaves out a cluster that users do not miss, because it has a weight of 0 or a fallback cluster serves for it.
-      # The second half is for an empty cluster, and for the last endpoint, which stays available although it cannot be reached.
-      - alert: BellwetherNoEndpoint
-        expr: |
-          sum by (job, namespace, workload, pod, instance, cluster) (bellwether_endpoints{state=~"available|degraded"}) == 0
-          and sum by (job, namespace, workload, pod, instance, cluster) (bellwether_endpoints) > 0
-          unless
-          sum by (job, namespace, workload, pod, instance, cluster) (rate(bellwether_upstream_attempts_total{outcome="success"}[2m])) > 0
-          unless on (job, instance, cluster) label_replace(
-            bellwether_problems{severity="covered",kind=~"no_endpoint|down|tls_failed|breaker_open"}, "cluster", "$1", "subject", "(.+)")
-          or
-          sum by (job, namespace, workload, pod, instance, cluster) (bellwether_endpoints)
-          and on (job, instance, cluster) label_replace(
-            bellwether_problems{severity="refusing",kind=~"no_endpoint|down|tls_failed|breaker_open"}, "cluster", "$1", "subject", "(.+)")
-          unless sum by (job, namespace, workload, pod, instance, cluster) (rate(bellwether_upstream_attempts_total{code!="none"}[2m])) > 0
-        for: 1m
-        labels: { severity: page }
-        annotations:
-          summary: "Cluster {{ $labels.cluster }} has no endpoint that can serve"
-          description: It is empty, or every endpoint is unreachable, draining or failing its checks, as seen from {{ $labels.instance }}.
       - alert: BellwetherEndpointsFailing
         expr: |
           sum by (job, namespace, workload, pod, instance, cluster) (bellwether_endpoints{state="check_failed"})
@@ -114,7 +205,7 @@ groups:
           and sum without (result) (rate(bellwether_breaker_calls_total[2m])) > 0
           unless sum without (result) (rate(bellwether_breaker_calls_total{result="would_reject"}[2m])) > 0
         for: 2m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations:
           summary: "The circuit breaker of {{ if eq $labels.scope \"cluster\" }}cluster {{ $labels.cluster }}{{ else }}route {{ $labels.route }}{{ end }} is open"
           description: The service fails, as seen from {{ $labels.instance }}. The breaker closes by itself when the service is back.
@@ -128,15 +219,15 @@ groups:
           description: The others carry the load. bellwether_endpoint_up shows which ones {{ $labels.instance }} avoids.
       - alert: BellwetherNoLeader
         expr: bellwether_leader_known == 0
-        for: 15s
-        labels: { severity: page }
+        for: 1m
+        labels: { severity: ticket }
         annotations:
           summary: "Cluster {{ $labels.cluster }} has no leader that can be written to"
           description: Writes wait or fail, as seen from {{ $labels.instance }}. `bellwether leader {{ $labels.cluster }}` says why nobody is believed.
       - alert: BellwetherTwoLeaders
         expr: bellwether_leader_claims > 1
         for: 30s
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations:
           summary: "{{ $value }} endpoints of cluster {{ $labels.cluster }} claim to lead"
           description: Writes go to the one of the highest epoch, or to nobody. Whoever writes past the proxy may lose what it writes.
@@ -155,13 +246,6 @@ groups:
         annotations:
           summary: "The leader of cluster {{ $labels.cluster }} was confirmed {{ $value | humanizeDuration }} ago"
           description: Its claim is still believed because leader.max_age is long; a new leader would be noticed late.
-      - alert: BellwetherWritesWait
-        expr: bellwether_leader_waiting_requests > 100
-        for: 10s
-        labels: { severity: page }
-        annotations:
-          summary: "{{ $value }} requests wait for a leader of cluster {{ $labels.cluster }}"
-          description: They are sent when somebody leads, and fail after leader.hold.
       - alert: BellwetherReplicaStale
         expr: bellwether_replica_staleness_seconds > 30
         for: 2m
@@ -200,7 +284,7 @@ groups:
       - alert: BellwetherServiceOverloaded
         expr: sum by (job, namespace, workload, cluster) (rate(bellwether_upstream_overload_shed_total[2m])) > 0
         for: 5m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.cluster }} is overloaded, and {{ $value | humanize }} requests per second are shed"
           description: "Add capacity, or find out why the service is slower or busier. `bellwether status` shows its measured capacity."
@@ -229,7 +313,7 @@ groups:
       - alert: BellwetherMeshStale
         expr: count by (job) (bellwether_problems{kind="services_stale"} > 0)
         for: 2m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations:
           summary: "{{ $value }} sidecars have lost their controller or API server"
           description: They learn of no new pod or policy. Without a controller their certificates run out.
@@ -300,7 +384,7 @@ groups:
       - alert: BellwetherOverloaded
         expr: max by (job, namespace, workload, pod, instance) (max_over_time(bellwether_overload_level{level=~"high|critical"}[1m])) > 0
         for: 5m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} is overloaded"
           description: "`bellwether status` names the resource that is short. bellwether_shed_total counts the refused requests."
@@ -327,7 +411,7 @@ groups:
       - alert: BellwetherTransactionStoreFails
         expr: increase(bellwether_store_errors_total[2m]) > 0
         for: 3m
-        labels: { severity: page }
+        labels: { severity: ticket }
         annotations:
           summary: "{{ $labels.instance }} cannot store transactions"
           description: New transactions are refused and running ones wait. The log has the cause.

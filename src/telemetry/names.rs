@@ -765,7 +765,10 @@ mod tests {
             .collect();
         assert!(used.len() > 10);
         for name in used {
-            let known = |m: &&Metric| name == m.name || name.strip_suffix("_bucket") == Some(m.name);
+            let histogram = name
+                .strip_suffix("_bucket")
+                .or_else(|| name.strip_suffix("_count"));
+            let known = |m: &&Metric| name == m.name || histogram == Some(m.name);
             assert!(all().any(|m| known(&m)), "{name} is no metric");
         }
     }
