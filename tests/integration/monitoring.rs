@@ -30,6 +30,14 @@ fn alerts_fire_for_lasting_faults_only() {
     assert!(output.status.success(), "{output:?}");
 }
 
+#[test]
+fn recorded_incidents_page_and_routine_events_do_not() {
+    let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/alerts/replay.py");
+    let output = Command::new(script).output().expect("this test needs Python");
+    let said = [output.stdout, output.stderr].concat();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&said));
+}
+
 #[tokio::test]
 async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_alerts_begin() {
     let members = [Member::new("a")];
@@ -45,6 +53,7 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
         "  secure: {{ address: '127.0.0.1:0', tls: {{ certificates: [{{ cert: {}, key: {} }}] }} }}\nroutes:\n  \
          - {{ name: pay, match: {{ path: /pay }}, cluster: payments, circuit_breaker: {{ mode: enforce }} }}\n  \
          - {{ name: news, match: {{ path: /news }}, cluster: news, cache: {{ ttl: 1h }} }}\n  \
+         - {{ name: spare, match: {{ path: /spare }}, cluster: empty, fallback: {{ cluster: news }} }}\n  \
          - {{ name: busy, match: {{ path: /busy }}, cluster: busy }}\n  \
          - {{ name: search, match: {{ path: /search }}, cluster: search }}\n",
         files.cert.display(),
@@ -58,7 +67,7 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
     );
     let busy = crate::overload::Server::start();
     let clusters = format!(
-        "{clusters}  busy: {{ endpoints: [{}] }}\n  news: {{ endpoints: [{}] }}\n",
+        "{clusters}  busy: {{ endpoints: [{}] }}\n  news: {{ endpoints: [{}] }}\n  empty: {{ endpoints: [] }}\n",
         busy.upstream.address(),
         good.address()
     );
@@ -98,13 +107,13 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
     .await;
     let alerts = [
         r#"ALERTS{alertname="BellwetherBreakerOpen",route="pay"}"#,
-        r#"ALERTS{alertname="BellwetherErrorBudgetBurnsFast",route="pay"}"#,
+        r#"bellwether:failures:irate{route="pay"}"#,
         r#"ALERTS{alertname="BellwetherEndpointsEjected",cluster="search"}"#,
         r#"ALERTS{alertname="BellwetherServiceOverloaded",cluster="busy"}"#,
     ];
     for expression in alerts.map(str::to_owned).into_iter().chain(dashboard_queries()) {
         eventually_async(&expression, || async {
-            for path in ["/pay", "/search", "/news"] {
+            for path in ["/pay", "/search", "/news", "/spare"] {
                 get(proxy.web(), path).await;
             }
             for read in ["select 1", "select random()"] {
@@ -130,19 +139,10 @@ async fn every_query_of_the_dashboard_has_data_during_a_fault_and_the_right_aler
         label_values(port.address(), &requests, "route").await,
         ["pay", "search"]
     );
-    let firing = query(port.address(), r#"ALERTS{alertstate="firing"}"#).await;
-    let mut names: BTreeSet<_> = firing
-        .iter()
-        .map(|alert| alert["metric"]["alertname"].as_str().unwrap())
-        .collect();
-    // These fire too if the test takes minutes.
-    names.remove("BellwetherBreakerOpen");
-    names.remove("BellwetherNoEndpoint");
-    names.remove("BellwetherServiceOverloaded");
-    names.remove("BellwetherUsersAffected");
+    let traffic = panel_query("Traffic by cluster", &[("$cluster", "(payments|search)")]);
     assert_eq!(
-        names,
-        ["BellwetherErrorBudgetBurns", "BellwetherErrorBudgetBurnsFast"].into()
+        label_values(port.address(), &traffic, "cluster").await,
+        ["payments", "search"]
     );
 }
 
@@ -182,7 +182,7 @@ async fn alerts_ratios_and_first_events_work_without_the_zeros_of_unused_routes(
     }
     assert_eq!(get(proxy.web(), "/1").await.status, 503);
     holds(r#"increase(bellwether_request_rejections_total{route="r1"}[5m]) > 0"#).await;
-    holds(r#"ALERTS{alertname="BellwetherNoEndpoint",cluster="c2"}"#).await;
+    holds(r#"ALERTS{alertname="BellwetherProblemLasts",subject="c2"}"#).await;
 }
 
 #[tokio::test]
@@ -328,21 +328,11 @@ fn pod_monitors_name_workloads_by_the_same_rules_as_the_scrape_configuration() {
 
 #[test]
 fn each_panel_has_its_own_id_and_place_and_follows_the_workload_filter() {
-    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
     let mut ids = BTreeSet::new();
-    let mut cells = BTreeSet::new();
-    for panel in dashboard["panels"].as_array().unwrap() {
+    for panel in all_panels() {
         let title = &panel["title"];
         assert!(ids.insert(panel["id"].as_u64().unwrap()), "{title} reuses an ID");
-        let [left, top, width, height] =
-            ["x", "y", "w", "h"].map(|key| panel["gridPos"][key].as_u64().unwrap());
-        for column in left..left + width {
-            assert!(
-                (top..top + height).all(|row| cells.insert((column, row))),
-                "{title} covers another panel"
-            );
-        }
-        for target in panel["targets"].as_array().unwrap() {
+        for target in list(&panel["targets"]) {
             let query = target["expr"].as_str().unwrap();
             assert!(
                 query.contains("$namespace") && query.contains("$workload"),
@@ -350,12 +340,57 @@ fn each_panel_has_its_own_id_and_place_and_follows_the_workload_filter() {
             );
         }
     }
+    // The panels of a collapsed row take no room until it is opened, and then push the others down.
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    for group in list(&dashboard["panels"]).iter().chain([&dashboard]) {
+        let mut cells = BTreeSet::new();
+        for panel in list(&group["panels"]) {
+            let [left, top, width, height] =
+                ["x", "y", "w", "h"].map(|key| panel["gridPos"][key].as_u64().unwrap());
+            for column in left..left + width {
+                assert!(
+                    (top..top + height).all(|row| cells.insert((column, row))),
+                    "{} covers another panel",
+                    panel["title"]
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn panels_for_optional_features_are_in_collapsed_rows() {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let visible: String = (list(&dashboard["panels"]).iter())
+        .map(|panel| panel["targets"].to_string())
+        .collect();
+    for feature in ["_postgres_", "_cache_", "_leader_", "_overload_"] {
+        assert!(
+            DASHBOARD.contains(feature) && !visible.contains(feature),
+            "{feature}"
+        );
+    }
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().map_or(&[], Vec::as_slice)
+}
+
+/// The rows and panels of the dashboard, including those in collapsed rows.
+fn all_panels() -> Vec<Value> {
+    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
+    let outer = list(&dashboard["panels"]).iter();
+    let all = outer.flat_map(|panel| list(&panel["panels"]).iter().chain([panel]));
+    all.cloned().collect()
 }
 
 async fn prometheus(proxy: &Proxy, port: &ReservedPort) -> Daemon {
+    let rules = std::fs::read_to_string(format!("{RULES}/bellwether-alerts.yaml")).unwrap();
+    let rules = rules.replace("interval: 15s", "interval: 1s");
+    std::fs::write(proxy.folder().join("rules.yaml"), rules).unwrap();
     let config = json!({
         "global": { "scrape_interval": "1s", "evaluation_interval": "1s" },
-        "rule_files": [format!("{RULES}/bellwether-alerts.yaml")],
+        "rule_files": ["rules.yaml"],
         "scrape_configs": [{ "job_name": "bellwether", "static_configs": [{ "targets": [proxy.admin()] }] }],
     });
     start_prometheus(proxy.folder(), &config.to_string(), port).await
@@ -379,8 +414,8 @@ async fn start_prometheus(folder: &Path, config: &str, port: &ReservedPort) -> D
 /// Queries of panels and variables, filled in as Grafana does.
 fn dashboard_queries() -> Vec<String> {
     let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
-    let panels = dashboard["panels"].as_array().unwrap().iter();
-    let targets = panels.flat_map(|panel| panel["targets"].as_array().unwrap());
+    let panels = all_panels();
+    let targets = panels.iter().flat_map(|panel| list(&panel["targets"]));
     let mut queries: Vec<_> = targets.map(|target| target["expr"].as_str().unwrap()).collect();
     assert_eq!(queries.len(), DASHBOARD.matches("\"expr\"").count());
     for variable in dashboard["templating"]["list"].as_array().unwrap() {
@@ -391,8 +426,7 @@ fn dashboard_queries() -> Vec<String> {
 }
 
 fn panel_query(title: &str, selected: &[(&str, &str)]) -> String {
-    let dashboard: Value = serde_json::from_str(DASHBOARD).unwrap();
-    let mut panels = dashboard["panels"].as_array().unwrap().iter();
+    let mut panels = all_panels().into_iter();
     let panel = panels.find(|panel| panel["title"] == title).unwrap();
     fill(panel["targets"][0]["expr"].as_str().unwrap(), selected)
 }
