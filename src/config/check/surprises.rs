@@ -74,8 +74,11 @@ fn log_fields(log: &AccessLog, out: &mut Diagnostics) {
         }
     }
     let redacted = log.redact.iter().map(|name| name.value.written());
+    // The log takes the user's name from such a header without any field.
+    let hides_user = (log.redact.iter()).any(|name| name.value.as_str().contains("-user"));
     // The output of `config show` has the default written out.
     if !shows_headers
+        && !hides_user
         && !redacted.filter(|name| name != "proxy-authorization").eq([
             "authorization",
             "cookie",
