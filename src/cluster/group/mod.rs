@@ -11,6 +11,7 @@
 pub mod beats;
 mod copies;
 pub mod database;
+pub mod disturbed;
 pub mod elected;
 mod fronts;
 pub mod login;

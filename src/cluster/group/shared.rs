@@ -22,6 +22,7 @@ use tokio::sync::{Notify, watch};
 
 use super::copies::Copies;
 use super::database::Location;
+use super::disturbed::DisturbanceCounter;
 use super::fronts::{Databases, Fronts};
 use super::recollection::{Recollection, Standings};
 use super::{elected, queue, sessions};
@@ -32,6 +33,8 @@ use bellwether_net::wheel::Wheel;
 pub struct Group {
     /// Requests that wait for a leader.
     pub queue: Arc<queue::LeaderQueue>,
+    /// Writes that have waited or failed, which the status monitor collects.
+    pub disturbed: DisturbanceCounter,
     /// Positions that sessions have seen, for clients without a token.
     pub sessions: sessions::Remembered,
     /// Budget for reads that the leader answers instead of a replica.
@@ -91,6 +94,7 @@ impl Group {
         };
         Self {
             queue: Arc::default(),
+            disturbed: DisturbanceCounter::default(),
             sessions: sessions::Remembered::since(now),
             fallbacks: Arc::new(Budget::new(FALLBACK_WINDOW)),
             election: elected::ElectionState::default(),

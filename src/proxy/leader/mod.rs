@@ -347,9 +347,10 @@ impl GroupRequest {
 }
 
 impl Drop for GroupRequest {
-    /// A client that leaves during its write may come back to look for it.
     fn drop(&mut self) {
+        // A client that leaves during its write may come back to look for it.
         self.pin_unnoted();
+        self.placement.finish();
     }
 }
 

@@ -8,6 +8,7 @@
 //! run out meanwhile.
 
 mod barrier;
+mod disturbance;
 mod effect;
 
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use bellwether_core::panic::PanicSettings;
 use bellwether_core::{Moment, Reason};
 
 pub use self::barrier::Barrier;
+use self::disturbance::WriteWait;
 use super::queue::{LeaderQueue, Pass, WaitingClient};
 use super::refusals::MemberRefusal;
 use super::shared::member;
@@ -53,6 +55,7 @@ pub struct Placement {
     passed: Vec<u64>,
     /// The leader that did not accept the last connection, and when.
     missed: Option<(Member, Moment)>,
+    write_wait: WriteWait,
     has_waited: bool,
     is_out_of_turn: bool,
 }
@@ -105,6 +108,7 @@ impl Placement {
             pass: None,
             passed: Vec::new(),
             missed: None,
+            write_wait: WriteWait::NotYet,
             has_waited: false,
             is_out_of_turn: false,
         }
@@ -172,7 +176,10 @@ impl Placement {
                 wait => {
                     drop(snapshot);
                     is_released |= matches!(wait, RouteTo::Hold(_));
-                    Box::pin(self.wait(wait, cluster, need, client)).await?;
+                    self.begin_write_wait(&wait, cluster);
+                    let waited = Box::pin(self.wait(wait, cluster, need, client)).await;
+                    self.end_write_wait();
+                    waited?;
                     now = self.wheel.now();
                     continue;
                 }
@@ -356,7 +363,9 @@ impl Placement {
         Ok(())
     }
 
+    /// Ends the placement without an endpoint.
     fn unplaced(&self, reason: Reason, hold: Option<HoldRefusal>) -> Unplaced {
+        self.count_refusal();
         let left = self
             .leadership
             .group

@@ -159,7 +159,18 @@ impl<'a> Forwarding<'a> {
                 return NextStep::Retry(Duration::ZERO);
             }
         }
-        self.judge_failure(cx, index, failed)
+        let next = self.judge_failure(cx, index, failed);
+        if matches!(next, NextStep::Fail(_)) {
+            self.count_lost_write();
+        }
+        next
+    }
+
+    /// Tells the group, if there is one, that the request ends without a response of the service. Only writes count there.
+    pub(super) fn count_lost_write(&self) {
+        if let Some(group_request) = &self.group_request {
+            group_request.placement.count_failed_attempt();
+        }
     }
 
     /// Checks a response against the rules of a cluster with a leader: it may be a refusal of a member that does not lead,
@@ -192,6 +203,7 @@ impl<'a> Forwarding<'a> {
                 return Err(NextStep::Retry(Duration::ZERO));
             }
             cx.exposed(Exposure::Refused);
+            group_request.placement.count_failed_attempt();
             let outcome = if cx.may_have_acted() {
                 WriteOutcome::Unknown
             } else {
@@ -225,7 +237,12 @@ impl<'a> Forwarding<'a> {
                 return Ok(response);
             }
             ResponseCheck::Again(reason) => (reason, None),
-            ResponseCheck::Fail(reason, outcome) => (reason, Some(outcome)),
+            ResponseCheck::Fail(reason, outcome) => {
+                if reason == Reason::LeaderChanged {
+                    group_request.placement.count_failed_attempt();
+                }
+                (reason, Some(outcome))
+            }
         };
         set_aside(cx, response, Exposure::Maybe);
         match outcome {

@@ -110,6 +110,7 @@ pub(crate) async fn attempts(
         if forwarding.has_waited(cx)
             && let Err(reason) = Box::pin(look_for_client(cx)).await
         {
+            forwarding.count_lost_write();
             return Err(forwarding.fail(cx, reason));
         }
         let Some(target) = forwarding.target(cx, picked) else {

@@ -315,6 +315,7 @@ impl Driver {
         if let Some(socket) = self.primary.take().as_mut().and_then(Server::socket) {
             socket.io.abort();
         }
+        let was_working = self.session.is_at_primary() || self.session.has_transaction();
         let goes_on = match self.is_paused() {
             true => self.session.leave_primary(),
             false => self.session.lose_primary(Loss::Server),
@@ -323,6 +324,10 @@ impl Driver {
             self.set_tick(self.cx.worker.tools.wheel.recent());
             PostgresFailover::Kept
         } else {
+            if was_working && let Some(leadership) = &self.cluster.leadership {
+                let now = self.cx.worker.tools.wheel.now();
+                leadership.group.disturbed.count_failure(now);
+            }
             self.cx.reason.get_or_insert(reason);
             PostgresFailover::Closed
         };
