@@ -37,6 +37,9 @@ use bellwether_app::Signal;
 use bellwether_config::read::ConfigReader;
 use bellwether_net::SocketAddress;
 
+/// Longest time for which the start waits for the first leader of the ledger.
+const FIRST_ELECTION: Duration = Duration::from_secs(10);
+
 /// Starts small services and the proxy in front of them, to try things out.
 #[derive(Debug, Args)]
 pub(crate) struct DemoArgs {
@@ -185,9 +188,12 @@ pub(crate) fn run(args: &DemoArgs) -> ExitCode {
 /// A plain read goes to the leader, so that it shows the write before it. The screen belongs to the demo's own lines, so
 /// only errors are logged; the status page has the events.
 fn configuration(args: &DemoArgs, services: &Services) -> String {
-    let list = |addresses: &[SocketAddr]| {
-        let each: Vec<String> = addresses.iter().map(|address| format!("\"{address}\"")).collect();
-        each.join(", ")
+    // The labels let the status page use the names that the terminal does.
+    let list = |kind: &str, addresses: &[SocketAddr]| {
+        let each = addresses.iter().zip(1..).map(|(address, number)| {
+            format!("{{ address: \"{address}\", labels: {{ name: {kind}-{number} }} }}")
+        });
+        each.collect::<Vec<_>>().join(", ")
     };
     let hold = match args.no_hold {
         true => "off",
@@ -254,8 +260,8 @@ runtime:
 ",
         listen = args.listen,
         staleness = MAX_STALENESS.as_secs(),
-        ledger = list(&services.ledger),
-        apps = list(&services.apps),
+        ledger = list("node", &services.ledger),
+        apps = list("app", &services.apps),
         admin = args.admin,
     )
 }
@@ -292,6 +298,7 @@ fn start(
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
+    let (elected, has_leader) = std::sync::mpsc::channel();
     std::thread::Builder::new()
         .name("demo".to_owned())
         .spawn(move || {
@@ -312,6 +319,10 @@ fn start(
                         tracing::error!(%error, "a node of the demo's ledger could not be started");
                     }
                 }
+                ledger.call_first_election();
+                // Without a leader the demo starts all the same, and its status page says what is wrong.
+                drop(tokio::time::timeout(FIRST_ELECTION, ledger.elected(0)).await);
+                elected.send(()).unwrap_or(());
                 if let Ok(ready) = ready.await {
                     play(
                         player,
@@ -325,6 +336,8 @@ fn start(
                 std::future::pending::<()>().await;
             });
         })?;
+    // A proxy that started first would begin with the problem that the ledger has no leader.
+    has_leader.recv().map_err(io::Error::other)?;
     Ok(services)
 }
 

@@ -127,6 +127,15 @@ impl Ledger {
         self.nodes.iter().map(|node| node.address).collect()
     }
 
+    /// Lets the first node stand for election at once. Call it before the tasks of the nodes first run.
+    pub(super) fn call_first_election(&self) {
+        self.nodes[0]
+            .state
+            .lock()
+            .consensus
+            .skip_timeout(self.clock.now());
+    }
+
     /// Current leader that clients can reach; none during an election.
     pub(super) fn leader(&self) -> Option<LedgerLeader> {
         let nodes = self.nodes.iter().enumerate();

@@ -133,6 +133,11 @@ impl RaftNode {
         self.wait(now);
     }
 
+    /// Makes the next [`tick`](Self::tick) due now.
+    pub(super) const fn skip_timeout(&mut self, now: Moment) {
+        self.due = now;
+    }
+
     /// Time of the next [`tick`](Self::tick).
     pub(super) const fn due(&self) -> Moment {
         self.due
