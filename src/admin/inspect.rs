@@ -36,6 +36,7 @@ const PATHS: &[&str] = &[
     "POST /v1/heartbeat",
     "GET /api/v1/overview",
     "GET /api/v1/stream",
+    "GET /api/v1/search",
     "GET /api/v1/traffic",
     "GET /api/v1/listeners",
     "GET /api/v1/routes",
@@ -185,18 +186,26 @@ struct CertificateView {
     not_after: i64,
 }
 
+/// Names of the protocols that a listener speaks.
+pub(super) fn protocols(listener: &Listener) -> Vec<&'static str> {
+    let protocols = [
+        (
+            listener.postgres.is_none() && listener.all_tcp().next().is_some(),
+            "tcp",
+        ),
+        (listener.postgres.is_some(), "postgres"),
+        (listener.http1.is_some(), "http1"),
+        (listener.http2.is_some(), "http2"),
+        (listener.http3.is_some(), "http3"),
+    ];
+    protocols
+        .into_iter()
+        .filter_map(|(spoken, name)| spoken.then_some(name))
+        .collect()
+}
+
 impl<'a> ListenerView<'a> {
     fn new(listener: &'a Listener, snapshot: &'a Snapshot) -> Self {
-        let protocols = [
-            (
-                listener.postgres.is_none() && listener.all_tcp().next().is_some(),
-                "tcp",
-            ),
-            (listener.postgres.is_some(), "postgres"),
-            (listener.http1.is_some(), "http1"),
-            (listener.http2.is_some(), "http2"),
-            (listener.http3.is_some(), "http3"),
-        ];
         let tls = listener.tls.as_ref().map(|tls| TlsView {
             certificates: tls
                 .certificates()
@@ -223,10 +232,7 @@ impl<'a> ListenerView<'a> {
                 Direction::Inbound => "inbound",
                 Direction::Outbound => "outbound",
             },
-            protocols: protocols
-                .into_iter()
-                .filter_map(|(spoken, name)| spoken.then_some(name))
-                .collect(),
+            protocols: protocols(listener),
             tls,
             proxy_protocol: listener.proxy_protocol.map(|presence| match presence {
                 Presence::Required => "required",

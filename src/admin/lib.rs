@@ -49,6 +49,7 @@ mod probes;
 mod problem;
 mod readiness;
 mod scrape;
+mod search;
 mod seats;
 mod security;
 mod serve;
@@ -104,6 +105,7 @@ pub fn router(context: &Arc<AdminContext>) -> Router {
         .route("/", get(inspect::index))
         .route("/overview", get(status::stream::once))
         .route("/stream", get(status::stream::live))
+        .route("/search", get(search::search))
         .route("/traffic", get(status::traffic::report))
         .route("/listeners", get(inspect::listeners))
         .route("/routes", get(inspect::routes))

@@ -751,6 +751,43 @@ async fn the_overview_of_a_name_has_only_the_events_that_concern_it() {
 }
 
 #[tokio::test]
+async fn a_search_reaches_every_route_and_cluster() {
+    let routes =
+        (0..120).map(|n| format!("  - {{ name: r{n}, match: {{ path: /page/{n} }}, cluster: c{n} }}\n"));
+    let clusters = (0..120).map(|n| {
+        format!(
+            "  c{n}: {{ endpoints: [{{ address: \"127.0.0.1:{}\", labels: {{ name: pod-{n} }} }}] }}\n",
+            9000 + n
+        )
+    });
+    let lines = ["listeners:\n  web: 127.0.0.1:8080\nroutes:\n".to_owned()].into_iter();
+    let config: String = lines
+        .chain(routes)
+        .chain(["clusters:\n".to_owned()])
+        .chain(clusters)
+        .collect();
+    let served = served_as(&config, Security::default()).await;
+    let found = async |query: &str| -> Vec<String> {
+        let answer = served.get(&format!("/api/v1/search?{query}")).await.json();
+        let results = answer["results"].as_array().unwrap().iter();
+        results
+            .map(|found| found["name"].as_str().unwrap().to_owned())
+            .collect()
+    };
+    assert_eq!(found("q=C11").await[..2], ["c11", "c110"]);
+    assert_eq!(found("q=/page/119").await, ["r119"]);
+    assert_eq!(found("q=:9117").await, ["c117"]);
+    assert_eq!(found("q=pod-118").await, ["c118"]);
+    assert!(found("q=path").await.is_empty() && found("q=.*").await.is_empty());
+    let mut all = std::collections::BTreeSet::new();
+    for skip in (0..300).step_by(50) {
+        all.extend(found(&format!("skip={skip}")).await);
+    }
+    assert_eq!(all.len(), 240);
+    assert_eq!(served.get("/api/v1/search").await.json()["total"], 240);
+}
+
+#[tokio::test]
 async fn the_overview_lists_a_problem_again_only_if_it_has_returned() {
     let served = served().await;
     push_problem(&served.context, "service/app", "down", "app is down.");

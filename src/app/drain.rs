@@ -21,6 +21,7 @@ use super::supervisor::{ProcessEnd, Signal, Supervisor, due, told};
 use super::upgrade::{Handover, NotReplaced};
 use super::worker::{Handle, WorkerOrder};
 use super::{svid_relay, systemd};
+use bellwether_admin::findings::{Notice, Shutdown};
 use bellwether_admin::{OperatorCommand, OrdersRefused};
 use bellwether_snapshot::Direction;
 use bellwether_telemetry::{DrainState, EventDetails, EventKind, ReloadTrigger};
@@ -100,6 +101,8 @@ impl Supervisor {
         self.tell_systemd(|| systemd::stopping("draining"));
         tracing::info!(?min, ?max, "draining");
         let (quiet, ends) = (Instant::now() + min, Instant::now() + min + max);
+        let closes = self.clock.now().plus(min);
+        self.report_shutdown(Shutdown::Announced(closes));
         if let Some(configured) = &self.cell.load().transactions {
             configured.store.stop_recovery();
         }
@@ -133,12 +136,21 @@ impl Supervisor {
                 return ended;
             }
             self.stop_accepting(directions).await;
+            self.report_shutdown(Shutdown::Closed(closes.plus(max)));
             self.end_connections(directions).await;
             if let Some(ended) = self.until_idle(directions, ends).await {
                 return ended;
             }
         }
         self.finish(leaving, ends).await
+    }
+
+    /// After a handover nobody sees this, because the status is then that of the new process.
+    fn report_shutdown(&self, stage: Shutdown) {
+        self.admin
+            .kept
+            .status
+            .report("shutdown", Some(Notice::Stopping(stage)));
     }
 
     /// Lets sessions of PostgreSQL stay, so that their pools can retire them. After `until` they end between two transactions.

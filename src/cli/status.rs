@@ -126,6 +126,10 @@ fn report(args: &StatusArgs, overview: &Value) -> String {
         span(between(&overview["proxy"]["started"], now)),
         overview["proxy"]["generation"]
     );
+    if let Some(remark) = overview.get("remark") {
+        // Writing into a String cannot fail, here and below.
+        _ = writeln!(out, "{}", text(remark));
+    }
     for (_, problem) in members(&overview["problems"]) {
         let sign = match problem["state"].as_str() {
             Some("refusing") => '■',
@@ -136,7 +140,6 @@ fn report(args: &StatusArgs, overview: &Value) -> String {
             _ => '○',
         };
         let lasted = span(between(&problem["since"], now));
-        // Writing into a String cannot fail, here and below.
         _ = writeln!(
             out,
             "\n{sign} {}, for {lasted}: {}",
@@ -183,6 +186,7 @@ fn report(args: &StatusArgs, overview: &Value) -> String {
     }
     if args.name.is_some() {
         details(&mut out, overview);
+        failovers(&mut out, overview);
     }
     out
 }
@@ -249,6 +253,14 @@ fn details(out: &mut String, overview: &Value) {
             }
         }
         unlisted(out, &cluster["size"], &cluster["endpoints"]);
+    }
+}
+
+fn failovers(out: &mut String, overview: &Value) {
+    for (_, failover) in members(&overview["failovers"]) {
+        let ago = span(between(&failover["since"], &overview["time"]));
+        let [cluster, what] = ["cluster", "text"].map(|key| text(&failover[key]));
+        _ = writeln!(out, "failover of {cluster} {ago} ago: {what}");
     }
 }
 

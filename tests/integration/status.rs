@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
 
 use crate::support::client::{Client, ask, get};
-use crate::support::group::{self, leader_is, three, write_later};
+use crate::support::group::{self, Writes, leader_is, three, write_later};
 use crate::support::http1::Reader;
 use crate::support::pki::{Authority, Wanted};
 use crate::support::proxy::{Proxy, Start, proxy, to, with};
@@ -193,6 +193,110 @@ async fn a_failover_and_two_leaders_are_told() {
     );
     c.leads(2);
     assert_eq!(problem(&proxy, "leader_conflict").await["state"], "refusing");
+}
+
+/// Waits for a judgement that has begun after this call.
+async fn next_judgement(proxy: &Proxy) {
+    for _ in 0..2 {
+        let time = overview(proxy).await["time"].clone();
+        eventually_async("the next judgement", || async {
+            overview(proxy).await["time"] != time
+        })
+        .await;
+    }
+}
+
+/// Waits until the failovers have cost these numbers of waiting and of failed writes.
+async fn failovers_cost(proxy: &Proxy, waited: u64, failed: u64) {
+    eventually_async(&format!("{waited} writes waited and {failed} failed"), || async {
+        let overview = overview(proxy).await;
+        let failovers = overview["failovers"].as_object().expect("a map");
+        let sum = |key: &str| -> u64 {
+            failovers
+                .values()
+                .filter_map(|failover| failover[key].as_u64())
+                .sum()
+        };
+        (sum("waited"), sum("failed")) == (waited, failed)
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_keeps_the_count_of_the_writes_that_waited_or_were_given_up() {
+    let members = three();
+    let [a, b, _] = &members;
+    a.leads(1);
+    let proxy = proxy(&group::config(&members, "", "")).await;
+    leader_is(&proxy, a).await;
+    next_judgement(&proxy).await;
+    a.follows();
+    group::phase_is(&proxy, "no_leader").await;
+    let [leaving, writes @ ..] = ["x", "y", "z"].map(|body| write_later(&proxy, body));
+    let address = proxy.web();
+    let read = tokio::spawn(async move { get(address, "/x").await });
+    group::held(&proxy, 4).await;
+    // The proxy notices this when it releases the write.
+    leaving.abort();
+    assert!(leaving.await.is_err());
+    b.leads(2);
+    for request in writes.into_iter().chain([read]) {
+        assert_eq!(request.await.expect("no panic").status, 200);
+    }
+    failovers_cost(&proxy, 3, 1).await;
+    let said = command(&proxy, &["status", "app"]).output().unwrap().stdout;
+    let said = String::from_utf8(said).unwrap();
+    assert!(
+        said.contains("failover of app ") && said.contains("3 writes waited for up to "),
+        "{said}"
+    );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failover_counts_refused_writes_and_those_that_the_former_leader_had() {
+    let members = three();
+    let [a, b, _] = &members;
+    a.leads(1);
+    let proxy = proxy(&group::config(&members, "", "      hold: off\n")).await;
+    leader_is(&proxy, a).await;
+    next_judgement(&proxy).await;
+    a.set(|act| act.writes = Writes::Dawdles);
+    let running = write_later(&proxy, "x");
+    eventually("the leader has the write", || !a.written().is_empty()).await;
+    a.follows();
+    group::phase_is(&proxy, "no_leader").await;
+    posts(proxy.web(), 4, 503).await;
+    b.leads(2);
+    leader_is(&proxy, b).await;
+    a.set(|act| act.writes = Writes::Executes);
+    assert_eq!(running.await.expect("no panic").status, 502);
+    failovers_cost(&proxy, 0, 5).await;
+}
+
+#[tokio::test]
+async fn a_stopping_proxy_says_so_also_in_the_status_of_one_cluster() {
+    let slow = Upstream::stalls();
+    let runtime = "runtime:\n  overload: off\n  self_health: off\n  drain: { min: 0s, max: 10m }\n";
+    let proxy = proxy(&(with("    timeout: 10m\n", "", &[slow.address()]) + runtime)).await;
+    let address = proxy.web();
+    let _open =
+        tokio::spawn(async move { Client::connect(address).await.try_ask("GET", "/", "", b"").await });
+    eventually_async("the request runs", || async {
+        proxy.admin_get("/api/v1").await.json()["requests_in_flight"] == 1
+    })
+    .await;
+    proxy.signal(rustix::process::Signal::TERM);
+    eventually_async("the listeners are closed", || async {
+        problem(&proxy, "stopping").await["state"] == "rejecting"
+    })
+    .await;
+    says(
+        &proxy,
+        &["status", "app"],
+        7,
+        "The proxy is stopping and refuses new connections",
+    );
+    assert!(!overview(&proxy).await.to_string().contains("undrain"));
 }
 
 #[tokio::test]

@@ -129,6 +129,8 @@ pub(crate) struct EndpointFacts {
     pub(crate) hangs: bool,
     /// True if the failures are old, and no attempt has confirmed or ended them.
     pub(crate) is_unconfirmed: bool,
+    /// True if only a request can bring it back into service, and its cluster gets none.
+    pub(crate) awaits_traffic: bool,
     /// Time since which the endpoint is out of service; none if it still gets requests.
     pub(crate) out_since: Option<Moment>,
     /// Time of the next test request, if one is planned.

@@ -13,6 +13,7 @@ mod acme;
 mod called;
 mod drill;
 mod facts;
+mod failover;
 mod hidden_caller;
 mod http3;
 mod journal;
@@ -24,6 +25,7 @@ mod overload;
 mod protection;
 mod rejected;
 mod service;
+mod shutdown;
 mod silence;
 #[cfg(test)]
 mod tests;
@@ -40,6 +42,7 @@ pub(crate) use drill::{drill_finding, mark_drilled};
 pub(crate) use facts::{
     BreakerFacts, ClusterFacts, ClusterTraffic, EndpointFacts, LeaderFacts, RouteFacts, TroubleKind,
 };
+pub(crate) use failover::{FailoverWatch, GroupSample};
 pub(crate) use hidden_caller::hidden_caller;
 pub use http3::Http3Notice;
 pub(crate) use journal::{JournalLine, OpenProblem, ProblemJournal};
@@ -52,6 +55,7 @@ pub(crate) use overload::{
 };
 pub(crate) use protection::Protection;
 pub use rejected::{RejectedConnections, RejectedRequests};
+pub use shutdown::Shutdown;
 pub(crate) use silence::{Activity, Hang, SilenceWatch};
 pub(crate) use writing_reads::writing_reads;
 
@@ -125,21 +129,54 @@ pub(crate) fn headline(problems: &[&OpenProblem]) -> String {
         Some(first) if first.finding.impact <= Impact::Rejecting => first.finding.title.clone(),
         Some(_) => {
             let mut findings = problems.iter().map(|problem| &problem.finding);
-            let stale = findings.find(|finding| member::still_serves(finding));
-            stale
+            let notable =
+                findings.find(|finding| member::still_serves(finding) || finding.cause == shutdown::STOPPING);
+            notable
                 .map_or("Users are not affected", |finding| &finding.title)
                 .to_owned()
         }
     }
 }
 
-/// Like [`headline`], but one that agrees with the figures of the last ten seconds, which are shown beside it.
+/// The overall result, with the words that explain it.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct Verdict {
+    /// `fine`, `degraded` or `failing`.
+    pub(crate) word: &'static str,
+    pub(crate) headline: String,
+    /// Present if the headline is about failed requests that no problem accounts for.
+    pub(crate) remark: Option<&'static str>,
+}
+
+/// Sums up problems that are ordered by impact, so that it agrees with the figures of the last ten seconds beside it.
 #[must_use]
-pub(crate) fn headline_beside(problems: &[&OpenProblem], requests: u64, failed: u64) -> String {
-    let is_told = problems.first().is_some_and(|first| first.finding.impact.hurts());
-    if is_told || failed == 0 || failed * 100 < requests {
-        return headline(problems);
+pub(crate) fn verdict(problems: &[&OpenProblem], requests: u64, failed: u64) -> Verdict {
+    let is_closed = problems
+        .iter()
+        .any(|problem| shutdown::refuses_connections(&problem.finding));
+    let word = match problems.first().map(|problem| problem.finding.impact) {
+        Some(Impact::Refusing) => "failing",
+        Some(Impact::Waiting | Impact::Recovering) => "degraded",
+        _ if is_closed => "degraded",
+        Some(Impact::Rejecting | Impact::Covered | Impact::Later) | None => "fine",
+    };
+    if word != "fine" || failed == 0 || failed * 100 < requests {
+        return Verdict {
+            word,
+            headline: headline(problems),
+            remark: None,
+        };
     }
     let requests = words::counted(requests.max(failed), "request");
-    format!("{failed} of {requests} failed in the last 10 s")
+    Verdict {
+        word,
+        headline: format!("{failed} of {requests} failed in the last 10 s"),
+        remark: Some("These failures have stopped, or are too few to point to a cause."),
+    }
+}
+
+/// True for a problem of the process or its configuration, which concerns every route and cluster.
+#[must_use]
+pub(crate) fn concerns_whole_proxy(finding: &Finding) -> bool {
+    finding.cluster.is_none() && finding.route.is_none() && matches!(finding.subject(), "process" | "config")
 }

@@ -6,6 +6,7 @@ use super::acme::DueCertificate;
 use super::http3::Http3Notice;
 use super::mesh::MeshNotice;
 use super::rejected::{RejectedConnections, RejectedRequests};
+use super::shutdown::{STOPPING, Shutdown};
 use bellwether_core::moment::Moment;
 use bellwether_core::shed::OverloadLevel;
 use bellwether_core::status::words::{counted, shell_word, span};
@@ -100,6 +101,8 @@ pub enum Notice {
     NoQuorum,
     /// The proxy drains.
     Draining,
+    /// The proxy has been told to stop.
+    Stopping(Shutdown),
     /// An operator holds a breaker open; `is_noticed` is false if a fallback serves the routes without errors.
     ForcedOpen {
         breaker: String,
@@ -180,6 +183,7 @@ impl Notice {
             Self::FleetUnreachable => fleet_unreachable(),
             Self::NoQuorum => no_quorum(),
             Self::Draining => draining(),
+            Self::Stopping(shutdown) => shutdown.finding(),
             Self::ForcedOpen {
                 breaker,
                 routes,
@@ -461,10 +465,13 @@ fn no_quorum() -> Finding {
 }
 
 fn draining() -> Finding {
-    Finding::new("draining", "process", Impact::Covered, "The proxy is draining")
-        .why("The proxy was told to drain or to shut down.")
+    let mut finding = Finding::new("draining", "process", Impact::Covered, "The proxy is draining");
+    // A shutdown drains too, but `undrain` cannot end it.
+    finding.explained_by.push(format!("{STOPPING}/process"));
+    finding
+        .why("The proxy was told to drain.")
         .does("Responds to /readyz with 503 and finishes the requests that are in flight.")
-        .you("Unless the proxy is shutting down, end the drain when you want it to receive traffic again.")
+        .you("End the drain when you want the proxy to receive traffic again.")
         .command(&["undrain"])
 }
 

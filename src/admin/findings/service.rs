@@ -12,6 +12,8 @@ use bellwether_core::status::{FailureCounts, FailureKind, Finding, Impact, Loss}
 
 /// Cause of failures that nothing more specific explains.
 pub(super) const REQUESTS_FAIL: &str = "requests_fail";
+/// Cause of failures that are coming to an end.
+pub(super) const RECOVERING: &str = "recovering";
 /// Least number of failures in ten seconds with which a problem begins.
 const LEAST_FAILURES: u64 = 3;
 /// Share of a route's requests, in percent, whose failure begins a problem.
@@ -352,7 +354,7 @@ fn has_recovered(route: &RouteFacts) -> bool {
 
 fn recovering(name: &str) -> Finding {
     Finding::new(
-        "recovering",
+        RECOVERING,
         name,
         Impact::Recovering,
         format!("{name} is recovering"),
@@ -420,7 +422,15 @@ pub(super) fn endpoints_out(cluster: &ClusterFacts) -> Option<Finding> {
         .does(does)
         .you(advice(cluster))
         .command(&["status", name]);
-    if due_for >= OVERDUE {
+    if troubled.iter().any(|endpoint| endpoint.awaits_traffic) {
+        finding = finding
+            .why(format!(
+                "There are no recent requests. The last known state is that {}",
+                troubles(cluster)
+            ))
+            .does("Waits for traffic, because only a request can show whether an ejected endpoint has recovered.")
+            .you("Send a few requests to the service through the proxy to find out.");
+    } else if due_for >= OVERDUE {
         finding.cause = "test_overdue";
         finding.title.push_str(", and a recovery probe is overdue");
         finding = finding

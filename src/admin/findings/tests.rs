@@ -343,11 +343,10 @@ fn successes_end_a_problem_sooner_than_silence() {
 fn the_headline_agrees_with_the_figures() {
     let mut facts = app(0, 2);
     assert!(Run::default().lasts(1, &facts).causes().is_empty());
-    assert_eq!(
-        headline_beside(&[], 100, 2),
-        "2 of 100 requests failed in the last 10 s"
-    );
-    assert_eq!(headline_beside(&[], 1000, 2), "All is well");
+    let (some, few) = (verdict(&[], 100, 2), verdict(&[], 1000, 2));
+    assert_eq!(some.headline, "2 of 100 requests failed in the last 10 s");
+    assert!(some.remark.is_some());
+    assert_eq!((&*few.headline, few.remark), ("All is well", None));
     (facts.clusters[0].requests, facts.routes[0].requests) = (2, 2);
     assert_eq!(Run::default().lasts(1, &facts).causes(), ["requests_fail"]);
 }
@@ -462,5 +461,48 @@ fn foreign_text_cannot_control_a_terminal_or_a_shell() {
     assert_eq!(
         finding.command.unwrap(),
         "bellwether endpoint app 'unix:/it'\\''s $x' undrain"
+    );
+}
+
+#[test]
+fn a_shutdown_is_the_headline_and_is_not_fine_once_connections_are_refused() {
+    let told = |stage| {
+        let facts = StatusFacts {
+            notices: vec![Notice::ReloadOverdue, Notice::Draining, Notice::Stopping(stage)],
+            ..StatusFacts::default()
+        };
+        let mut run = Run::default();
+        assert_eq!(run.lasts(1, &facts).causes(), ["stopping", "reload_overdue"]);
+        let problems = run.journal.open();
+        assert!(
+            problems
+                .iter()
+                .all(|problem| concerns_whole_proxy(&problem.finding))
+        );
+        let Verdict { word, headline, .. } = verdict(&problems, 0, 0);
+        format!("{word}: {headline}")
+    };
+    assert_eq!(
+        told(Shutdown::Announced(Moment::ZERO)),
+        "fine: The proxy is stopping"
+    );
+    assert_eq!(
+        told(Shutdown::Closed(Moment::ZERO)),
+        "degraded: The proxy is stopping and refuses new connections"
+    );
+}
+
+#[test]
+fn without_traffic_no_probe_request_is_promised() {
+    let mut facts = app(1, 0);
+    facts.clusters[0].troubled[0].next_test = Some(Moment::ZERO);
+    assert!(judge(&facts)[0].does.contains("Sends a probe request"));
+    facts.clusters[0].troubled[0].awaits_traffic = true;
+    let finding = &judge(&facts)[0];
+    assert!(finding.does.starts_with("Waits for traffic"), "{}", finding.does);
+    assert!(
+        finding
+            .why
+            .ends_with("last known state is that a0 responds with 503.")
     );
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::findings::{MemberWatch, Notice, ProblemJournal, headline};
+use crate::findings::{FailoverWatch, MemberWatch, Notice, ProblemJournal, headline};
 use bellwether_core::Moment;
 use bellwether_core::status::words::{counted, with_countdown};
 use bellwether_core::status::{AccessFileProblem, Dropped, FailureCounts, Finding, Impact, Tally};
@@ -50,6 +50,8 @@ pub(super) struct BoardState {
     pub(super) troubles: BTreeMap<u64, EndpointTrouble>,
     /// Members of clusters with a leader, by the IDs of their endpoints.
     pub(super) members: BTreeMap<u64, MemberWatch>,
+    /// Failovers, by cluster.
+    pub(super) failovers: BTreeMap<Arc<str>, FailoverWatch>,
     pub(super) hangs: Hangs,
     /// The clusters whose panic mode would not simply serve requests that are otherwise refused.
     pub(super) panic_reach: BTreeMap<Arc<str>, PanicReach>,
@@ -88,6 +90,8 @@ pub(super) struct EndpointTrouble {
     /// First removal in a row; none while the endpoint stays in service.
     pub(super) out_since: Option<Moment>,
     pub(super) due_since: Option<Moment>,
+    /// True if `what` is only the last known state, which no request has tested lately.
+    pub(super) awaits_traffic: bool,
 }
 
 impl StatusBoard {

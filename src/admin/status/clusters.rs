@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::findings::{ClusterFacts, ClusterTraffic, EndpointFacts, Hang, LeaderFacts, TroubleKind};
 use bellwether_consistency::group::{
-    GroupPhase, LeaderRouting, MemberStatus, Need, Operation, ReadPolicy, RouteTo, RoutingInput,
+    GroupPhase, LeaderRouting, Member, MemberStatus, Need, Operation, ReadPolicy, RouteTo, RoutingInput,
 };
 use bellwether_core::Moment;
 use bellwether_core::arbiter::{Ground, Opinion, OpinionSource};
@@ -172,6 +172,7 @@ pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) ->
                     what,
                     out_since,
                     due_since,
+                    awaits_traffic: troubled.awaits_traffic,
                 };
                 state.troubles.insert(endpoint.state.id, shown);
             }
@@ -425,12 +426,14 @@ fn trouble(
         (holds.then_some(failure.what)?, of_failure, None, is_old)
     };
     let awaits_probe = endpoint.state.availability().awaits_probe();
+    let is_idle = usage.requests == 0 && usage.attempts == 0;
     Some(EndpointFacts {
         address: endpoint.label.to_string(),
         trouble,
         kind,
         hangs: hang.is_some(),
         is_unconfirmed,
+        awaits_traffic: awaits_probe && is_unconfirmed && is_idle,
         out_since,
         next_test: endpoint.state.ejection.view(now).until.filter(|_| awaits_probe),
         test_due_for: Duration::ZERO,
@@ -461,10 +464,17 @@ fn leader(cluster: &Cluster, now: Moment) -> Option<LeaderFacts> {
     })
 }
 
-/// The address of the last leader. For applications that is the address of their database, which is what an operator has to check.
 fn last_leader(cluster: &Cluster, leadership: &Leadership) -> Option<String> {
-    let group = leadership.group.snapshot();
-    let endpoint = &cluster.endpoints[group.endpoint(&cluster.endpoints, group.view.incumbent?.member)?];
+    leader_address(
+        cluster,
+        leadership,
+        leadership.group.snapshot().view.incumbent?.member,
+    )
+}
+
+/// The address of a leader. For applications that is the address of their database, which is what an operator has to check.
+pub(super) fn leader_address(cluster: &Cluster, leadership: &Leadership, leader: Member) -> Option<String> {
+    let endpoint = &cluster.endpoints[leadership.group.snapshot().endpoint(&cluster.endpoints, leader)?];
     Some(match leadership.sources.database() {
         Some(settings) => Location::of(cluster, endpoint, settings).to_string(),
         None => endpoint.label.to_string(),

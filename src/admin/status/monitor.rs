@@ -9,7 +9,7 @@ use tokio::time::MissedTickBehavior;
 use tokio_util::sync::CancellationToken;
 
 use super::board::{BoardState, ProblemEpisode};
-use super::{clusters, drills, harm, members, notices, routes, sources};
+use super::{clusters, drills, failovers, harm, members, notices, routes, sources};
 use crate::context::AdminContext;
 use bellwether_telemetry::{Bounds, EventDetails, EventKind, TRAFFIC_SAMPLES, TrafficSum};
 
@@ -75,6 +75,7 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     clusters::add_failing_endpoints(&mut findings, &agenda, now);
     super::zones::add_to(&mut findings, &agenda, state);
     clusters::advise_on_stores(&mut findings, &agenda, now);
+    failovers::add_to(&mut findings, &agenda, state, &facts.routes);
     findings.extend(members::findings(&agenda, state));
     findings.extend(routes::untrusted_proxies(&agenda, now));
     findings.extend(notices::of_http2(&agenda, now));

@@ -4,13 +4,12 @@
 //! small. Of large collections, the members that matter most are listed; a name selects any other.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::sync::Arc;
 
-use crate::findings::{OpenProblem, headline_beside};
+use crate::findings::{OpenProblem, concerns_whole_proxy, verdict};
 use bellwether_core::Moment;
 use bellwether_core::breaker::BreakerState;
-use bellwether_core::status::Impact;
 use serde_json::{Map, Value, json};
 
 use super::board::BoardState;
@@ -28,6 +27,8 @@ use bellwether_telemetry::{Event, EventKind, TrafficSum};
 const LISTED: usize = 50;
 /// Greatest number of listed endpoints of a cluster, without and with a name in the request.
 const ENDPOINTS: [usize; 2] = [8, 500];
+/// Greatest number of routes that a problem lists.
+const ROUTES_OF_PROBLEM: usize = 5;
 /// Number of listed events, and of the latest events among which they are sought.
 const EVENTS: usize = 40;
 const EVENTS_SEARCHED: u64 = 500;
@@ -68,9 +69,10 @@ impl OverviewBuilder<'_> {
         if self.name.is_some() {
             let names: BTreeSet<&str> = routes.iter().map(|route| &*route.name).collect();
             problems.retain(|OpenProblem { finding, .. }| {
-                clusters
-                    .iter()
-                    .any(|cluster| finding.cluster.as_deref() == Some(&*cluster.name))
+                concerns_whole_proxy(finding)
+                    || clusters
+                        .iter()
+                        .any(|cluster| finding.cluster.as_deref() == Some(&*cluster.name))
                     || finding
                         .route
                         .iter()
@@ -94,8 +96,15 @@ impl OverviewBuilder<'_> {
         let (problems, total) = self.summary(&routes, &clusters);
         let events = self.events(&routes, &clusters);
         let protections = self.protections(&routes, &clusters);
-        let counts =
-            json!({ "problems": problems.len(), "routes": routes.len(), "clusters": clusters.len() });
+        let failovers = super::failovers::overview(self.state, |name| {
+            self.name.is_none() || clusters.iter().any(|cluster| *cluster.name == *name)
+        });
+        let counts = json!({
+            "problems": problems.len(),
+            "other_problems": self.name.map(|_| self.state.journal.open().len() - problems.len()),
+            "routes": routes.len(),
+            "clusters": clusters.len(),
+        });
         keep_greatest(&mut routes, LISTED, |route| {
             let is_shut = route
                 .breakers
@@ -113,15 +122,13 @@ impl OverviewBuilder<'_> {
         keep_greatest(&mut clusters, LISTED, |cluster| {
             (troubled.contains(&*cluster.name), used.contains(&*cluster.name))
         });
-        let listed = problems.iter().take(LISTED).enumerate();
+        let verdict = verdict(&problems, total.requests, total.failed);
+        let listeners = super::listeners::by_cluster(self.snapshot);
         Ok(json!({
             "time": self.state.date(self.state.now),
-            "verdict": match problems.first().map(|problem| problem.finding.impact) {
-                Some(Impact::Refusing) => "failing",
-                Some(Impact::Waiting | Impact::Recovering) => "degraded",
-                Some(Impact::Rejecting | Impact::Covered | Impact::Later) | None => "fine",
-            },
-            "headline": headline_beside(&problems, total.requests, total.failed),
+            "verdict": verdict.word,
+            "headline": verdict.headline,
+            "remark": verdict.remark,
             "proxy": {
                 "version": self.context.build.version,
                 "started": self.context.started_millis(),
@@ -131,11 +138,12 @@ impl OverviewBuilder<'_> {
             "drills": super::drills::overview(self.context, self.state),
             "counts": counts,
             "traffic": self.traffic(&total),
-            "problems": map(listed.map(|(order, problem)| (&problem.finding.id, self.problem(order, problem)))),
+            "problems": self.problems(&problems),
             "routes": map(routes.iter().map(|route| (&route.name, self.route(route)))),
-            "clusters": map(clusters.iter().map(|cluster| (&cluster.name, self.cluster(cluster)))),
+            "clusters": map(clusters.iter().map(|cluster| (&cluster.name, self.cluster(cluster, listeners.get(&*cluster.name))))),
             "protections": protections,
-            "listeners": self.listeners(),
+            "listeners": super::listeners::overview(self.snapshot),
+            "failovers": failovers,
             "events": events,
             "episodes": self.episodes(),
             "history": map(self.state.history.iter().map(|(at, values)| {
@@ -191,22 +199,35 @@ impl OverviewBuilder<'_> {
         json!({ "rate": rate(sum.requests), "failed": rate(sum.failed), "p50": p50, "p95": p95, "p99": p99 })
     }
 
-    fn problem(
-        &self,
-        order: usize,
-        OpenProblem {
+    fn problems(&self, problems: &[&OpenProblem]) -> Value {
+        if problems.is_empty() {
+            return json!({});
+        }
+        let routes: HashSet<&str> = self.snapshot.routes.iter().map(|route| &*route.name).collect();
+        let listed = problems.iter().take(LISTED).enumerate();
+        map(listed.map(|(order, problem)| (&problem.finding.id, self.problem(order, problem, &routes))))
+    }
+
+    fn problem(&self, order: usize, problem: &OpenProblem, routes: &HashSet<&str>) -> Value {
+        let OpenProblem {
             finding,
             since,
             failed,
-        }: &OpenProblem,
-    ) -> Value {
-        // TCP listeners are among the routes of a finding.
-        let is_route = |name: &&String| self.snapshot.routes.iter().any(|route| *route.name == ***name);
+        } = problem;
+        // TCP listeners are among the routes of a finding, and an outside host can stand in for its cluster.
+        let is_route = |name: &&String| routes.contains(name.as_str());
+        let is_cluster = |name: &&String| self.snapshot.cluster_ids.contains_key(name.as_str());
         let only_route = finding
             .routes
             .first()
             .filter(|_| finding.routes.len() == 1)
             .filter(is_route);
+        let affected = finding.route.iter().chain(&finding.routes).filter(is_route);
+        let names = finding
+            .cluster
+            .iter()
+            .filter(is_cluster)
+            .chain(affected.take(ROUTES_OF_PROBLEM));
         json!({
             "order": order,
             "cause": finding.cause,
@@ -222,6 +243,7 @@ impl OverviewBuilder<'_> {
             "cluster": finding.cluster,
             "route": finding.route.as_ref().or(only_route),
             "endpoint": finding.endpoint,
+            "names": names.collect::<BTreeSet<_>>(),
             "failed": failed,
         })
     }
@@ -261,7 +283,7 @@ impl OverviewBuilder<'_> {
         })
     }
 
-    fn cluster(&self, cluster: &Cluster) -> Value {
+    fn cluster(&self, cluster: &Cluster, listeners: Option<&BTreeSet<&str>>) -> Value {
         let now = self.context.clock.now();
         let group = cluster
             .leadership
@@ -284,6 +306,8 @@ impl OverviewBuilder<'_> {
         let shares = Shares::of(cluster, now);
         json!({
             "size": cluster.endpoints.len(),
+            "listeners": listeners,
+            "in_flight": cluster.endpoints.iter().map(|endpoint| u64::from(endpoint.state.load.in_flight())).sum::<u64>(),
             "note": super::idle_replicas::note(self.snapshot, cluster),
             "available": cluster.endpoints.iter().filter(|endpoint| cluster.is_reported_up(endpoint, now)).count(),
             "leader": group.as_ref().map(|group| json!({ "phase": group.phase, "endpoint": leader, "waiting": group.hold.waiting })),
@@ -318,25 +342,13 @@ impl OverviewBuilder<'_> {
             "less_traffic": shares.reason(endpoint),
             "since": trouble.and_then(|trouble| trouble.out_since).map(|since| self.state.date(since)),
             "kept": of_probe.is_none() && trouble.is_some_and(|trouble| trouble.out_since.is_none()),
+            "awaits_traffic": trouble.is_some_and(|trouble| trouble.awaits_traffic).then_some(true),
             "last_failure": failure.map(|failure| json!({ "what": failure.what, "time": self.state.date(failure.at) })),
             "in_flight": endpoint.state.load.in_flight(),
             "role": member.map(|member| &member.role),
             "behind": member.and_then(|member| member.behind),
             "traffic": endpoint.metrics.is_exclusive().then(|| self.traffic(&endpoint.metrics.recent.sum())),
         })
-    }
-
-    fn listeners(&self) -> Value {
-        map(self.snapshot.listeners.iter().map(|listener| {
-            let metrics = &listener.metrics;
-            let counts = json!({
-                "connections": metrics.connections(),
-                "refused": metrics.refusals(),
-                "failed_handshakes": metrics.failed_handshakes(),
-                "reads": crate::postgres::reads(listener),
-            });
-            (&listener.name, counts)
-        }))
     }
 
     /// The latest events, without the steps of repeated tests, which would displace all others.
