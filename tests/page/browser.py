@@ -26,7 +26,7 @@ FLAGS = [
 
 
 class Browser:
-    """One tab, and all messages of its console, including those of the browser itself."""
+    """A current tab, and all messages of the consoles, including those of the browser itself."""
 
     def __init__(self, program: str, profile: Path, more_flags: Iterable[str] = ()) -> None:
         flags = [*FLAGS, *more_flags, f"--user-data-dir={profile}", *(["--no-sandbox"] if os.geteuid() == 0 else [])]
@@ -36,10 +36,16 @@ class Browser:
         self.received, self.number = b"", 0
         self.messages: list[str] = []
         self.session: dict[str, str] = {}
+        self.open_tab()
+
+    def open_tab(self) -> dict[str, str]:
+        """Opens a tab and makes it the current one. Assign the result to `session` to return to it later."""
+        self.session = {}
         target = self.call("Target.createTarget", url="about:blank")
         self.session = self.call("Target.attachToTarget", flatten=True, **target)
         for domain in ("Log", "Runtime", "Page"):
             self.call(f"{domain}.enable")
+        return self.session
 
     def call(self, method: str, **params: Any) -> Any:
         self.number += 1

@@ -100,7 +100,10 @@ class Cluster(ThreadingHTTPServer):
                 return found | {"likely_cause": True, "summary": "returns errors", "problems": [{"pod": f"shop/{name}-1", **problem}]}
             return found | ({"summary": "fails", "caused_by": [f"shop/{failing[-1]}"]} if name in failing else {})
 
-        calls = [{"from": f"shop/{caller}", "to": f"shop/{callee}", "port": 80, "protocol": "http", **figures(callee)} for caller, callee in pairs]
+        calls = [
+            {"from": f"shop/{caller}", "to": f"shop/{callee}", "port": 80, "protocol": "http", **figures(callee)}
+            for caller, callee in pairs
+        ]
         self.traffic = {"calls": calls, "services": [service(name) for name in sorted({callee for _, callee in pairs})]}
 
 
@@ -151,7 +154,9 @@ def outside(cluster: Cluster, browser: Browser, out: Path) -> None:
     traffic = cluster.traffic
     denied = {"from": "shop/web", "to": MARKUP, "port": 443, "protocol": "tcp", "trouble": "denied", "egress": "denied"}
     start = int(time.time()) // 30 * 30 - 600
-    points = [{"time": start + 30 * step, "calls_per_second": 5, "success_rate": int(step < 15), "failing": step >= 15} for step in range(20)]
+    points = [
+        {"time": start + 30 * step, "calls_per_second": 5, "success_rate": int(step < 15), "failing": step >= 15} for step in range(20)
+    ]
     cluster.traffic = {
         "calls": [traffic["calls"][0] | {"from_gateway": True}, FIGURES | denied | {"success_rate": 0}],
         "services": [*traffic["services"], FIGURES | {"name": MARKUP, "kind": "outside", "success_rate": 0}],
@@ -165,7 +170,9 @@ def outside(cluster: Cluster, browser: Browser, out: Path) -> None:
 
 def crowd(cluster: Cluster, browser: Browser, out: Path) -> None:
     chance = random.Random(1)
-    tiers = [[f"{name}-{number}" for number in range(count)] for name, count in [("edge", 3), ("web", 8), ("api", 14), ("core", 14), ("db", 10)]]
+    tiers = [
+        [f"{name}-{number}" for number in range(count)] for name, count in [("edge", 3), ("web", 8), ("api", 14), ("core", 14), ("db", 10)]
+    ]
     pairs = {(chance.choice(tiers[depth - 1]), name) for depth in range(1, 5) for name in tiers[depth]}
     pairs |= {(name, chance.choice(tiers[depth + 1])) for depth in range(4) for name in tiers[depth][::2]}
     pairs |= {(name, "db-0") for name in tiers[1]} | {("web-1", "api-1"), ("api-1", "core-1"), ("core-1", "web-1"), ("core-1", "db-1")}
