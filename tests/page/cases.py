@@ -138,9 +138,6 @@ def search(case: Case) -> None:
         case.visit()
         browser.shows("#problems", "concerns to-team-160")
         case.follow("#problems", "team-160")
-        browser.submit("#sought", "team-16")
-        browser.shows("#results", "team-169")
-        case.look("search")
 
 
 def leaders(case: Case, hold: object) -> list[Service]:
@@ -282,6 +279,8 @@ def details(case: Case) -> None:
     assert name < address
     started = datetime.fromtimestamp(min(event["time"] for event in case.api("overview")["events"].values()) // 1000, UTC)
     assert f"{started:%H:%M:%S}" in browser.text("#events") and browser.text("#clock").endswith(" UTC")
+    browser.submit("#sought", "checkout")
+    browser.shows("#results", "endpoint checkout-service")
     case.look("details")
 
 
@@ -417,8 +416,8 @@ def postgres(case: Case) -> None:
     case.look("postgres")
 
 
-QUICK = [search, waiting_writes, refused_writes, shutdown, tabs, focus, details]
-SLOW = [postgres, demo, demo_without_hold, idle, stale_during_outage, stale_during_hang]
+QUICK = [search, waiting_writes, refused_writes, focus, details]
+SLOW = [shutdown, tabs, postgres, demo, demo_without_hold, idle, stale_during_outage, stale_during_hang]
 
 
 def main() -> None:

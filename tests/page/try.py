@@ -30,9 +30,16 @@ class Stage(Proxy):
 
     def configure(self, admin: dict[str, object]) -> None:
         labelled = {"address": self.search[0].address, "labels": {"name": MARKUP, "__proto__": "x"}}
-        routes = {"orders": "orders", "pay": "payments", "search": "search"}
+        routes = {
+            "orders": ("orders", {"consistency": "eventual"}),
+            "pay": ("payments", {"circuit_breaker": {"mode": "enforce"}}),
+            "search": ("search", {}),
+        }
         self.write(
-            routes=[{"name": name, "match": {"path": f"/{name}"}, "cluster": cluster} for name, cluster in routes.items()],
+            routes=[
+                {"name": name, "match": {"path": f"/{name}"}, "cluster": cluster, **settings}
+                for name, (cluster, settings) in routes.items()
+            ],
             clusters={
                 "orders": {"endpoints": [service.address for service in self.orders], "leader": ROLE},
                 "payments": {"endpoints": [service.address for service in self.payments]},
