@@ -113,6 +113,8 @@ pub(super) struct Tasks {
     pub(super) namespaces: NamespaceTasks,
     pub(super) mesh: super::mesh::MeshTasks,
     pub(super) controller: Option<super::mesh::Controller>,
+    /// Records the names that the pod resolves.
+    pub(super) names: Option<AbortOnDropHandle<()>>,
     /// Condition of readiness for a strict sidecar without the Services.
     pub(super) unlisted: Option<Awaited>,
     /// End of the pause after a change of members.

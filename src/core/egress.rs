@@ -3,8 +3,8 @@
 //! A `deny` in any policy wins. If any policy has an `allow`, a call must also match one of those lists. The order of policies and
 //! rules never matters, so teams can write theirs independently.
 //!
-//! Invariant: a name is only the application's claim. Where a name alone admits a call, the verdict says so, and the caller must
-//! then connect to an address that it has found for this name itself.
+//! An address has the names under which the pod has received it. A name that a call shows, by SNI or `Host`, is only the
+//! application's claim: it must be allowed too, and it chooses among the names of a shared address, but it never opens an address.
 
 use core::net::{IpAddr, SocketAddr};
 use std::fmt;
@@ -14,6 +14,8 @@ use ipnet::IpNet;
 
 /// The longest name that DNS can have.
 const MAX_NAME: usize = 253;
+/// The port of name servers.
+pub const DNS_PORT: u16 = 53;
 
 /// One entry of `hosts`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -129,31 +131,65 @@ pub struct Policy {
     pub deny: Vec<Rule>,
 }
 
-/// The decision about one call.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Verdict<'a> {
-    /// It may go to the address that the application has called.
-    Allowed,
-    /// It may go to an address of its name.
-    AllowedByName,
-    /// It may not be made.
-    Denied(Denial<'a>),
+/// A name under which the pod has received an address.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReceivedName {
+    /// A result of [`host_name`].
+    pub name: Box<str>,
+    /// The name server, if the application has chosen it instead of the pod's own. An attacker's server would give any address an
+    /// allowed name, so such a name counts only for `deny`, unless a policy vouches for that server.
+    pub foreign_server: Option<IpAddr>,
 }
 
-/// Why a call is denied, with the name of the policy.
-#[derive(Debug, PartialEq, Eq)]
+/// What is known about a call to an outside address.
+#[derive(Debug, Clone, Copy)]
+pub struct Call<'a> {
+    /// Where the application has sent it.
+    pub address: SocketAddr,
+    /// The names of that address.
+    pub received: &'a [ReceivedName],
+    /// The name in its TLS hello or `Host` header, as a result of [`host_name`].
+    pub shown: Option<&'a str>,
+}
+
+/// Why a call is denied.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Denial<'a> {
     /// It matches a rule in `deny`.
-    Listed(&'a str),
-    /// It matches no rule in any `allow`.
+    Listed {
+        /// The policy with that rule.
+        policy: &'a str,
+        /// The name of the address that matches, unless the address itself or the shown name does.
+        alias: Option<&'a str>,
+    },
+    /// It matches no rule in any `allow`. This is the first policy that has one.
     Unlisted(&'a str),
+    /// It shows an allowed name, but its address has none.
+    Unresolved,
+    /// Its address has an allowed name only from this name server, which is not trusted.
+    ForeignServer(IpAddr),
 }
 
 impl fmt::Display for Denial<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Listed(policy) => write!(f, "is in `deny` of the egress policy {policy}"),
+            Self::Listed { policy, alias: None } => write!(f, "is in `deny` of the egress policy {policy}"),
+            Self::Listed {
+                policy,
+                alias: Some(alias),
+            } => write!(
+                f,
+                "has an address of {alias}, which is in `deny` of the egress policy {policy}"
+            ),
             Self::Unlisted(policy) => write!(f, "is not in `allow` of the egress policy {policy}"),
+            Self::Unresolved => f.write_str(
+                "is allowed, but the application has called an address that this pod has not received for any allowed name",
+            ),
+            Self::ForeignServer(server) => write!(
+                f,
+                "is allowed, but its address came from the name server {server}, which is not the pod's own; \
+                 to trust that server, allow its address with port {DNS_PORT}"
+            ),
         }
     }
 }
@@ -172,50 +208,90 @@ fn on_port<'a>(
 }
 
 impl Policies {
-    /// Decides about a call to this address. `name` must be a result of [`host_name`].
-    #[must_use]
-    pub fn judge(&self, address: SocketAddr, name: Option<&str>) -> Verdict<'_> {
-        let has_address = |host: &HostPattern| host.has_address(address.ip());
-        let has_name = |host: &HostPattern| name.is_some_and(|name| host.has_name(name));
-        for policy in &self.0 {
-            if on_port(&policy.deny, address.port()).any(|host| has_address(host) || has_name(host)) {
-                return Verdict::Denied(Denial::Listed(&policy.name));
+    /// Decides about a call.
+    ///
+    /// # Errors
+    /// Why it may not be made.
+    pub fn judge<'a>(&'a self, call: Call<'a>) -> Result<(), Denial<'a>> {
+        let port = call.address.port();
+        let has_address = |host: &HostPattern| host.has_address(call.address.ip());
+        let has_shown = |host: &HostPattern| call.shown.is_some_and(|shown| host.has_name(shown));
+        let is_shown = |received: &ReceivedName| call.shown == Some(&*received.name);
+        let has_chosen = call
+            .received
+            .iter()
+            .any(|each| is_shown(each) && self.trusts(each));
+        let names = || call.received.iter().filter(|each| !has_chosen || is_shown(each));
+
+        for Policy {
+            name: policy, deny, ..
+        } in &self.0
+        {
+            if on_port(deny, port).any(|host| has_address(host) || has_shown(host)) {
+                return Err(Denial::Listed { policy, alias: None });
+            }
+            if let Some(denied) =
+                names().find(|each| on_port(deny, port).any(|host| host.has_name(&each.name)))
+            {
+                let alias = Some(&*denied.name);
+                return Err(Denial::Listed { policy, alias });
             }
         }
-        let allowed = || on_port(self.allowing(), address.port());
-        match self.0.iter().find(|policy| policy.allow.is_some()) {
-            Some(_) if allowed().any(has_address) => Verdict::Allowed,
-            Some(_) if allowed().any(has_name) => Verdict::AllowedByName,
-            Some(policy) => Verdict::Denied(Denial::Unlisted(&policy.name)),
-            None => Verdict::Allowed,
+        let Some(closing) = self.0.iter().find(|policy| policy.allow.is_some()) else {
+            return Ok(());
+        };
+        let allowed = || on_port(self.allowing(), port);
+        if allowed().any(has_address) {
+            return Ok(());
         }
+        if call.shown.is_some() && !allowed().any(has_shown) {
+            return Err(Denial::Unlisted(&closing.name));
+        }
+        let allowed_names = || names().filter(|each| allowed().any(|host| host.has_name(&each.name)));
+        if allowed_names().any(|each| self.trusts(each)) {
+            return Ok(());
+        }
+        Err(
+            match (allowed_names().find_map(|each| each.foreign_server), call.shown) {
+                (Some(server), _) => Denial::ForeignServer(server),
+                (None, Some(_)) => Denial::Unresolved,
+                (None, None) => Denial::Unlisted(&closing.name),
+            },
+        )
+    }
+
+    /// A policy vouches for a name server by listing both its address and the port. A rule for all ports or all hosts was not
+    /// written with that in mind.
+    fn trusts(&self, received: &ReceivedName) -> bool {
+        received.foreign_server.is_none_or(|server| {
+            let for_dns = self.allowing().filter(|rule| rule.ports.contains(&DNS_PORT));
+            let mut hosts = for_dns.flat_map(|rule| &rule.hosts);
+            hosts.any(|host| matches!(host, HostPattern::Block(block) if block.contains(&server)))
+        })
     }
 
     /// True if a call to this address is allowed under any name.
     #[must_use]
     pub fn allows_any_name(&self, address: SocketAddr) -> bool {
-        self.judge(address, None) == Verdict::Allowed
-            && !on_port(self.denying(), address.port()).any(HostPattern::is_of_names)
+        let nameless = Call {
+            address,
+            received: &[],
+            shown: None,
+        };
+        self.judge(nameless).is_ok() && !on_port(self.denying(), address.port()).any(HostPattern::is_of_names)
+    }
+
+    /// True if some rule has a name, and so depends on the pod's DNS answers.
+    #[must_use]
+    pub fn has_names(&self) -> bool {
+        let rules = self.allowing().chain(self.denying());
+        rules.flat_map(|rule| &rule.hosts).any(HostPattern::is_of_names)
     }
 
     /// True if some name is allowed on this port.
     #[must_use]
     pub fn allows_names(&self, port: u16) -> bool {
         on_port(self.allowing(), port).any(HostPattern::is_of_names)
-    }
-
-    /// The names that a call to this address may stand for if its protocol shows none, the denied ones first.
-    #[must_use]
-    pub fn candidates(&self, address: SocketAddr) -> Vec<&str> {
-        let mut hosts = Vec::from_iter(on_port(self.denying(), address.port()));
-        if self.judge(address, None) != Verdict::Allowed {
-            hosts.extend(on_port(self.allowing(), address.port()));
-        }
-        let names = hosts.into_iter().filter_map(|host| match host {
-            HostPattern::Name(name) => Some(&**name),
-            HostPattern::Any | HostPattern::Below(_) | HostPattern::Block(..) => None,
-        });
-        names.collect()
     }
 
     /// True if plain HTTP to some host on this port is parsed.
@@ -266,38 +342,118 @@ mod tests {
         }
     }
 
+    /// An address, its names, the shown name and the verdict. `NAME@SERVER` is a name from a foreign server.
+    type Row<'a> = (&'a str, &'a str, Option<&'a str>, Result<(), Denial<'a>>);
+
+    fn check(policies: &Policies, rows: &[Row<'_>]) {
+        for &(address, names, shown, expected) in rows {
+            let received = Vec::from_iter(names.split_whitespace().map(|word| {
+                let (name, server) = word.split_once('@').unwrap_or((word, ""));
+                ReceivedName {
+                    name: name.into(),
+                    foreign_server: server.parse().ok(),
+                }
+            }));
+            let call = Call {
+                address: address.parse().unwrap(),
+                received: &received,
+                shown,
+            };
+            assert_eq!(policies.judge(call), expected, "{call:?}");
+        }
+    }
+
+    const HTTPS: &str = "203.0.113.1:443";
+    const UNLISTED: Result<(), Denial<'_>> = Err(Denial::Unlisted("a"));
+
+    const fn listed(alias: Option<&str>) -> Result<(), Denial<'_>> {
+        Err(Denial::Listed { policy: "c", alias })
+    }
+
+    fn shop() -> Policies {
+        let servers = rule("198.51.100.53", &[DNS_PORT]);
+        let blocks = rule("192.0.2.0/24 2001:db8::/32", &[]);
+        Policies(vec![
+            policy("a", Some(vec![rule("*.Ok.test", &[443])]), Vec::new()),
+            policy("b", Some(vec![blocks, servers]), Vec::new()),
+            policy("c", None, vec![rule("bad.ok.test *.prod.test 192.0.2.9", &[])]),
+        ])
+    }
+
     #[test]
     fn a_denial_wins_and_lists_of_allowed_hosts_add_up() {
-        let policies = Policies(vec![
-            policy("a", Some(vec![rule("*.Example.com", &[443])]), Vec::new()),
-            policy(
-                "b",
-                Some(vec![rule("192.0.2.0/24 2001:db8::/32", &[])]),
-                Vec::new(),
+        let rows = [
+            (HTTPS, "a.b.ok.test", Some("a.b.ok.test"), Ok(())),
+            ("203.0.113.1:80", "a.ok.test", Some("a.ok.test"), UNLISTED),
+            (HTTPS, "ok.test", Some("ok.test"), UNLISTED),
+            (HTTPS, "notok.test", Some("notok.test"), UNLISTED),
+            (HTTPS, "", None, UNLISTED),
+            ("192.0.2.1:25", "", None, Ok(())),
+            ("192.0.2.1:25", "", Some("any.test"), Ok(())),
+            ("[::ffff:192.0.2.1]:25", "", None, Ok(())),
+            ("[2001:db8::1]:25", "", None, Ok(())),
+            ("32.1.13.184:25", "", None, UNLISTED),
+            ("192.0.2.1:443", "", Some("bad.ok.test"), listed(None)),
+            ("192.0.2.9:443", "a.ok.test", Some("a.ok.test"), listed(None)),
+        ];
+        check(&shop(), &rows);
+    }
+
+    #[test]
+    fn a_call_without_a_name_has_those_of_its_address() {
+        let rows = [
+            (HTTPS, "alias.test db.ok.test", None, Ok(())),
+            (HTTPS, "alias.test", None, UNLISTED),
+            (
+                "192.0.2.1:3306",
+                "db.prod.test",
+                None,
+                listed(Some("db.prod.test")),
             ),
-            policy("c", None, vec![rule("bad.example.com 192.0.2.9", &[])]),
-        ]);
-        let unlisted = || Verdict::Denied(Denial::Unlisted("a"));
-        let listed = || Verdict::Denied(Denial::Listed("c"));
-        for (address, name, expected) in [
-            ("203.0.113.1:443", Some("a.b.example.com"), Verdict::AllowedByName),
-            ("203.0.113.1:80", Some("a.example.com"), unlisted()),
-            ("203.0.113.1:443", Some("example.com"), unlisted()),
-            ("203.0.113.1:443", Some("badexample.com"), unlisted()),
-            ("203.0.113.1:443", None, unlisted()),
-            ("192.0.2.1:25", None, Verdict::Allowed),
-            ("[::ffff:192.0.2.1]:25", None, Verdict::Allowed),
-            ("[2001:db8::1]:25", None, Verdict::Allowed),
-            ("32.1.13.184:25", None, unlisted()),
-            ("192.0.2.1:443", Some("bad.example.com"), listed()),
-            ("192.0.2.9:443", Some("a.example.com"), listed()),
-        ] {
-            assert_eq!(
-                policies.judge(address.parse().unwrap(), name),
-                expected,
-                "{address} {name:?}"
-            );
-        }
+            (HTTPS, "a.ok.test bad.ok.test", None, listed(Some("bad.ok.test"))),
+        ];
+        check(&shop(), &rows);
+    }
+
+    #[test]
+    fn a_shown_name_chooses_among_those_of_its_address_and_opens_no_other() {
+        let shared = "a.ok.test bad.ok.test other.test";
+        let rows = [
+            (HTTPS, shared, Some("a.ok.test"), Ok(())),
+            (HTTPS, shared, Some("bad.ok.test"), listed(None)),
+            (HTTPS, shared, Some("other.test"), UNLISTED),
+            (HTTPS, shared, Some("b.ok.test"), listed(Some("bad.ok.test"))),
+            // A reverse proxy that keeps its client's `Host`.
+            (HTTPS, "legacy.ok.test", Some("www.ok.test"), Ok(())),
+            (HTTPS, "legacy.ok.test", Some("www.test"), UNLISTED),
+            (HTTPS, "other.test", Some("a.ok.test"), Err(Denial::Unresolved)),
+            (HTTPS, "", Some("a.ok.test"), Err(Denial::Unresolved)),
+        ];
+        check(&shop(), &rows);
+    }
+
+    #[test]
+    fn a_foreign_name_server_opens_nothing_unless_a_policy_lists_it_with_its_port() {
+        let foreign = Err(Denial::ForeignServer([192, 0, 2, 53].into()));
+        let rows = [
+            (HTTPS, "a.ok.test@198.51.100.53", None, Ok(())),
+            (HTTPS, "a.ok.test@192.0.2.53", None, foreign),
+            (HTTPS, "a.ok.test@192.0.2.53", Some("a.ok.test"), foreign),
+            (HTTPS, "a.ok.test@192.0.2.53 a.ok.test", Some("a.ok.test"), Ok(())),
+            (
+                "192.0.2.1:1",
+                "a.prod.test@192.0.2.53",
+                None,
+                listed(Some("a.prod.test")),
+            ),
+            (
+                "192.0.2.1:1",
+                "a.prod.test x@192.0.2.53",
+                Some("x"),
+                listed(Some("a.prod.test")),
+            ),
+        ];
+        check(&shop(), &rows);
     }
 
     #[test]
@@ -307,10 +463,7 @@ mod tests {
         assert!(open.allows_any_name(address) && Policies::default().allows_any_name(address));
         assert!(!open.allows_any_name("192.0.2.1:80".parse().unwrap()));
         let closed = Policies(vec![policy("a", Some(Vec::new()), Vec::new())]);
-        assert_eq!(
-            closed.judge(address, Some("a.example")),
-            Verdict::Denied(Denial::Unlisted("a"))
-        );
+        check(&closed, &[(HTTPS, "a.example", Some("a.example"), UNLISTED)]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 //! Applications have chosen these names, and the output is meant for `kubectl apply`. So every name is quoted, and one that a policy
 //! could not have is left out.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write as _;
 
@@ -67,7 +68,15 @@ fn policies(namespace: &str, calls: &[OutsideCall], by_workload: bool) -> String
         ports.insert(call.port);
         callers.insert(workload);
     }
-    let documents = by_owner
+    // `kubectl apply` puts them in force one by one. A policy denies its pods whatever it does not list, so it has to come after
+    // those that cover some of the same pods more narrowly.
+    let mut ordered = Vec::from_iter(by_owner);
+    ordered.sort_by_key(|(workload, _)| match workload {
+        Some(name) if !name.ends_with('*') => Reverse(usize::MAX),
+        Some(pattern) => Reverse(pattern.len()),
+        None => Reverse(0),
+    });
+    let documents = ordered
         .iter()
         .map(|(workload, hosts)| policy(namespace, workload.as_deref(), hosts));
     Vec::from_iter(documents).join("---\n")
@@ -140,5 +149,32 @@ mod tests {
         let apart = policies("shop", &calls, true);
         assert_eq!(apart.split("---\n").count(), 3);
         assert!(apart.contains("allow: []") && apart.contains("workloads: [\"backup-*\"]"));
+    }
+
+    #[test]
+    fn a_policy_comes_after_those_that_allow_more_to_some_of_its_pods() {
+        let calls = [
+            "shop/backup-29384756",
+            "shop/backup-db",
+            "shop/backup-db-29384756",
+        ]
+        .map(|from| OutsideCall {
+            from: from.into(),
+            host: "db.example".into(),
+            port: 5432,
+        });
+        let text = policies("shop", &calls, true);
+        let names = text
+            .lines()
+            .filter_map(|line| line.strip_prefix("metadata: { name: \"")?.split('"').next());
+        assert_eq!(
+            Vec::from_iter(names),
+            [
+                "egress-backup-db",
+                "egress-backup-db-runs",
+                "egress-backup-runs",
+                "egress"
+            ]
+        );
     }
 }

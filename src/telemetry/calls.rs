@@ -22,6 +22,10 @@ const MAX_OUTSIDE: usize = 128;
 const MAX_INSIDE: usize = 256;
 /// Number of samples without a call after which a target makes room for a new one.
 const REPLACEABLE_AFTER: u32 = 300;
+/// Number of samples for which an objection of the egress policy outlasts calls that it allows.
+const OBJECTION_LASTS: u32 = 10;
+/// Greatest number of other hosts that are noted for one target.
+const MAX_OTHER_HOSTS: usize = 8;
 /// The name under which the calls beyond the limits are counted.
 pub const OTHER_HOSTS: &str = "(other)";
 
@@ -110,6 +114,15 @@ pub struct WaitTotals {
     pub waiting: u64,
 }
 
+/// The latest objection of the egress policy. One target can have allowed and denied addresses, and `status` looks only once a
+/// second, so the next allowed call must not erase it.
+#[derive(Debug)]
+struct Objection {
+    note: EgressNote,
+    samples: u32,
+    has_allowed_since: bool,
+}
+
 /// The calls to one target. Ordering: Relaxed throughout; lone values.
 #[derive(Debug)]
 pub struct CallMetrics {
@@ -127,7 +140,8 @@ pub struct CallMetrics {
     hanging: AtomicU32,
     server_speaks_first: AtomicBool,
     idle_samples: AtomicU32,
-    egress: Mutex<Option<EgressNote>>,
+    egress: Mutex<Option<Objection>>,
+    other_hosts: Mutex<Vec<Arc<str>>>,
     /// The configured route of the latest failed request.
     failed_route: Mutex<Option<Arc<str>>>,
     /// Calls of the last seconds.
@@ -152,6 +166,7 @@ impl CallMetrics {
             server_speaks_first: AtomicBool::new(false),
             idle_samples: AtomicU32::new(0),
             egress: Mutex::default(),
+            other_hosts: Mutex::default(),
             failed_route: Mutex::default(),
             recent: TrafficWindow::default(),
         })
@@ -223,12 +238,38 @@ impl CallMetrics {
 
     /// Notes the objection of the egress policy to the latest call, or that it had none.
     pub fn note_egress(&self, note: Option<EgressNote>) {
-        *self.egress.lock() = note;
+        match (note, &mut *self.egress.lock()) {
+            (Some(note), objection) => {
+                *objection = Some(Objection {
+                    note,
+                    samples: 0,
+                    has_allowed_since: false,
+                });
+            }
+            (None, Some(objection)) => objection.has_allowed_since = true,
+            (None, None) => {}
+        }
     }
 
-    /// That objection.
+    /// The latest objection, unless it is old and a call has been allowed since.
     pub fn egress(&self) -> Option<EgressNote> {
-        self.egress.lock().clone()
+        self.egress
+            .lock()
+            .as_ref()
+            .map(|objection| objection.note.clone())
+    }
+
+    /// Notes that a call has shown this target's name, but has gone to the address of another host. A policy must allow both.
+    pub fn note_other_host(&self, host: Arc<str>) {
+        let mut hosts = self.other_hosts.lock();
+        if hosts.len() < MAX_OTHER_HOSTS && !hosts.contains(&host) {
+            hosts.push(host);
+        }
+    }
+
+    /// Those hosts.
+    pub fn other_hosts(&self) -> Vec<Arc<str>> {
+        self.other_hosts.lock().clone()
     }
 
     /// Notes the route of a failed request, so that `status` does not report the same failures twice.
@@ -287,6 +328,10 @@ impl CallMetrics {
 
     /// Moves the window on by one sample. To be called once a second.
     pub fn sample(&self) -> RecentCounts {
+        self.egress.lock().take_if(|objection| {
+            objection.samples = objection.samples.saturating_add(1);
+            objection.has_allowed_since && objection.samples > OBJECTION_LASTS
+        });
         let calls = self.calls();
         let counts = self.recent.sample(
             calls,
@@ -407,6 +452,24 @@ impl ClusterMetrics {
 mod tests {
     use super::*;
     use crate::{Recorder, RecorderSettings};
+
+    #[test]
+    fn a_rare_objection_is_not_erased_by_the_next_allowed_call() {
+        let metrics = Recorder::new(RecorderSettings::default())
+            .process()
+            .calls_to(CallKey {
+                target: CallTarget::Outside("pay.example".into()),
+                port: 443,
+                is_http: false,
+            });
+        metrics.note_egress(Some(EgressNote::WouldBeDenied("why".into())));
+        metrics.note_egress(None);
+        for _ in 0..=OBJECTION_LASTS {
+            assert!(metrics.egress().is_some());
+            metrics.sample();
+        }
+        assert_eq!(metrics.egress(), None);
+    }
 
     #[test]
     fn hosts_beyond_the_limit_are_added_up_until_an_idle_one_makes_room() {

@@ -72,6 +72,17 @@ def a_pod_waits_until_the_agent_has_captured_it(client: Pod, server: Pod) -> Non
 
 
 @scenario
+def the_agent_adds_the_copies_of_dns_answers_to_a_captured_pod(client: Pod, server: Pod) -> None:
+    client.capture(f"install {RULES}")
+    for family in ("ip", "ip6"):
+        client.run("nft", "delete", "table", family, "bellwether")
+    assert "copy answers" not in client.capture("show")
+    start_agent(chained=False)
+    eventually(lambda: "copy answers" in client.capture("show"))
+    server.capture("show", code=1)
+
+
+@scenario
 def the_agent_serves_only_the_user_of_the_proxy(pod: Pod, _: Pod) -> None:
     with pod.entered():
         visits = socket.create_server("\0bellwether-capture", family=socket.AF_UNIX)

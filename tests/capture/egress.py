@@ -14,6 +14,7 @@ from pods import BINARY, FOLDER, PATIENCE, Pod, eventually, greet, run
 PAY, MAIL = "198.51.100.1", "198.51.100.2"
 # Sidecars parse neither of these ports as HTTP by themselves.
 TLS, API = 443, 7000
+HOSTS = f"{PAY} pay.example api.pay.example\n{MAIL} mail.example\n"
 SCENARIOS: dict[str, Scenario] = {}
 
 
@@ -27,9 +28,9 @@ def tell_address(connection: socket.socket) -> None:
         connection.sendall(connection.getsockname()[0].encode())
 
 
-def outside(client: Pod, hosts: Pod, policies: str = "", more: str = "") -> Mesh:
+def outside(client: Pod, hosts: Pod, policies: str = "", more: str = "", written: str = HOSTS) -> Mesh:
     """Gives the client a sidecar, and makes the other pod two hosts outside the cluster."""
-    (FOLDER / "hosts").write_text(f"127.0.0.1 localhost\n{PAY} pay.example api.pay.example\n{MAIL} mail.example\n")
+    (FOLDER / "hosts").write_text(f"127.0.0.1 localhost\n{written}")
     run("mount", "--bind", str(FOLDER / "hosts"), "/etc/hosts")
     for address in (PAY, MAIL):
         give_address(hosts, address, client)
@@ -76,8 +77,8 @@ def a_policy_allows_names_wildcards_ports_and_blocks(client: Pod, hosts: Pod) ->
     assert reached(client, MAIL, "mail.example") == reached(client, PAY, "api.pay.example") == {"denied"}
     assert client.get((MAIL, 80), host=MAIL)[0] == 403
     # An allowed name does not open another address.
-    assert reached(client, MAIL, "pay.example") == {PAY}
-    # A server that speaks first is known only by its address.
+    assert reached(client, MAIL, "pay.example") == {"denied"}
+    # A server that speaks first has the names of its address.
     assert is_greeted(client, PAY) and not is_greeted(client, MAIL)
     for port in (80, TLS):
         status_has(client, f"Calls to mail.example:{port} are denied")

@@ -167,6 +167,8 @@ class Pod:
 def pods(binary: str) -> tuple[Pod, Pod]:
     os.umask(0o022)
     run("mount", "-t", "tmpfs", "tmpfs", "/run")
+    # Sidecars keep the names that their pods have resolved there.
+    run("mount", "-t", "tmpfs", "tmpfs", "/dev/shm")
     FOLDER.mkdir()
     os.chdir(FOLDER)
     # Other users may not be able to enter the folder of the build.

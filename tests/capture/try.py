@@ -24,11 +24,12 @@ import callers
 import cni
 import egress
 import mesh
+import names
 import services
 from pods import BINARY, FOLDER, PATIENCE, PROXY_USER, Pod, as_user, echo_http, eventually, greet, pods, run
 
 Scenario = Callable[[Pod, Pod], None]
-SCENARIOS: dict[str, Scenario] = dict(mesh.SCENARIOS | callers.SCENARIOS | cni.SCENARIOS | egress.SCENARIOS | services.SCENARIOS)
+SCENARIOS: dict[str, Scenario] = {name: play for each in (mesh, callers, cni, egress, names, services) for name, play in each.SCENARIOS.items()}
 CURL = ["curl", "-sS", "--noproxy", "*"]
 NOBODY = 65534
 

@@ -104,6 +104,7 @@ mod cni {
 
     scenarios! {
         a_pod_waits_until_the_agent_has_captured_it,
+        the_agent_adds_the_copies_of_dns_answers_to_a_captured_pod,
         the_agent_serves_only_the_user_of_the_proxy,
         the_plugin_needs_nothing_of_its_node_and_fails_no_pod,
         the_list_names_the_plugin_only_while_it_can_run,
@@ -121,6 +122,23 @@ mod egress {
         an_allowed_host_gets_the_timeout_and_the_breaker_of_its_route,
         outgoing_calls_have_their_own_series_and_their_own_findings,
         connections_to_the_application_end_with_their_caller,
+    }
+}
+
+mod names {
+    use super::run;
+
+    scenarios! {
+        an_address_has_the_names_under_which_the_pod_received_it,
+        answers_count_over_tcp_and_ipv6_and_from_the_hosts_file,
+        a_shown_name_decides_among_the_names_of_a_shared_address,
+        the_application_cannot_give_an_address_a_name,
+        the_dns_of_the_cluster_counts_at_any_of_its_addresses,
+        lookups_do_not_depend_on_the_sidecar_and_its_record_outlasts_it,
+        a_zero_downtime_upgrade_keeps_the_names,
+        without_the_copies_names_allow_nothing_and_the_sidecar_says_why,
+        an_audit_objects_to_the_calls_that_enforcement_denies,
+        a_pod_that_only_dns_knows_is_no_outside_host_while_the_cluster_cannot_be_asked,
     }
 }
 

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use super::leaders::{GroupReports, SharedGroup, called_port, known_orders};
+use super::names;
 use super::traffic::TrafficMeter;
 use bellwether_admin::{AdminContext, OperatorCommand, ReloadOutcome};
 use bellwether_cluster::group::Leadership;
@@ -47,6 +48,7 @@ impl Controller {
         meter: Arc<TrafficMeter>,
     ) -> Self {
         meter.start(&admin);
+        state.names.keep_in(|| link.names_file());
         let own = link.attach(&state.directory);
         describe_pod(&state, &own.borrow());
         let ((followed, services), (called, calls)) = (watch::channel(BTreeSet::new()), watch::channel(()));
@@ -86,6 +88,9 @@ impl Controller {
                 report.groups = groups.borrow().values().cloned().collect();
                 report.traffic = Some(Arc::new(meter.report(&admin)));
                 let snapshot = admin.cell.load();
+                if names::is_blind(&state, &snapshot, |egress| &egress.all) {
+                    report.problems.push(names::BLIND.to_owned());
+                }
                 let callers = snapshot
                     .listeners
                     .iter()

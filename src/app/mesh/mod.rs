@@ -2,6 +2,7 @@
 
 mod controller;
 mod leaders;
+mod names;
 mod own_pod;
 mod traffic;
 
@@ -55,6 +56,14 @@ impl Supervisor {
             self.tasks.mesh = None;
             return;
         };
+        if self.tasks.names.is_none() {
+            let is_injected = self.tasks.controller.is_some();
+            self.tasks.names = Some(names::start(
+                Arc::clone(&mesh.state),
+                Arc::clone(&self.admin),
+                is_injected,
+            ));
+        }
         // Connections may have entered Services since this configuration was compiled.
         mesh.state.followed.changed.notify_one();
         if self.tasks.mesh.as_ref().is_some_and(|(api, _)| *api == mesh.api) {

@@ -3,6 +3,7 @@
 //! A plugin misses pods while its node starts, and whenever the main plugin has rewritten its file. These pods run `capture wait`,
 //! and say themselves which rules they need. So the agent has no access to the API server.
 
+use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -62,13 +63,22 @@ pub(super) fn run(args: &AgentArgs) -> Result<(), String> {
 /// `node` is the inode of the node's namespace, which some runtimes mount there too.
 async fn serve_pods(namespaces: PathBuf, node: u64) {
     let mut log = ProblemLog::default();
+    let mut known = BTreeSet::new();
     loop {
         let listed = fs::read_dir(&namespaces).map(|entries| {
+            let before = std::mem::take(&mut known);
             for path in entries.flatten().map(|entry| entry.path()) {
-                if fs::metadata(&path).is_ok_and(|namespace| namespace.ino() != node) {
-                    // Its error is no news: most pods do not wait, and any may end meanwhile.
-                    tokio::spawn(serve_pod(path));
+                if !fs::metadata(&path).is_ok_and(|namespace| namespace.ino() != node) {
+                    continue;
                 }
+                // An upgrade replaces the agents node by node. Meanwhile a new sidecar can get its rules from an earlier plugin,
+                // and would then never see a DNS answer.
+                if !before.contains(&path) {
+                    drop(in_namespace(&path, capture::complete));
+                }
+                known.insert(path.clone());
+                // Its error is no news: most pods do not wait, and any may end meanwhile.
+                tokio::spawn(serve_pod(path));
             }
         });
         log.note(listed.map_err(|error| format!("cannot read {}: {error}", namespaces.display())));

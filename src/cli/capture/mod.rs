@@ -83,7 +83,7 @@ struct CommaList<T>(Vec<T>);
 pub(crate) fn run(args: &CaptureArgs) -> ExitCode {
     let (verb, done) = match &args.action {
         CaptureAction::Install(args) => match args.rules().and_then(refuse_host) {
-            Ok(rules) => ("install", capture::install(&rules).and_then(|()| show())),
+            Ok(rules) => ("install", install(&rules)),
             Err(problem) => return exit_code(Err(problem)),
         },
         CaptureAction::Remove => ("remove", capture::remove().map(|()| print(NO_RULES))),
@@ -95,6 +95,21 @@ pub(crate) fn run(args: &CaptureArgs) -> ExitCode {
         complain(&format!("error: {}\n", kernel_error(verb, &error)));
         ExitCode::from(4)
     })
+}
+
+fn install(rules: &CaptureRules) -> io::Result<ExitCode> {
+    capture::install(rules)?;
+    if rules.copies_dns()
+        && !capture::installed()?
+            .iter()
+            .any(|rule| rule.chain == capture::dns::COPY_CHAIN)
+    {
+        complain(
+            "warning: the kernel cannot copy DNS answers, so egress policies with host names will not work\n\
+             help: this needs the modules nft_dup_ipv4 and nft_dup_ipv6\n",
+        );
+    }
+    show()
 }
 
 fn exit_code(done: Result<(), String>) -> ExitCode {

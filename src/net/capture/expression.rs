@@ -1,6 +1,6 @@
 //! Conditions and verdicts of an nftables rule. Numbers are those of `linux/netfilter/nf_tables.h`.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
 
@@ -16,14 +16,32 @@ pub(super) struct RuleExpressions(pub(super) NetlinkAttributes);
 impl RuleExpressions {
     /// `meta l4proto tcp`
     pub(super) fn tcp() -> Self {
+        Self::of_protocol(6)
+    }
+
+    /// `meta l4proto udp`
+    pub(super) fn udp() -> Self {
+        Self::of_protocol(17)
+    }
+
+    /// `meta l4proto icmp` or `meta l4proto icmpv6`
+    pub(super) fn icmp(family_of: IpAddr) -> Self {
+        Self::of_protocol(if family_of.is_ipv4() { 1 } else { 58 })
+    }
+
+    fn of_protocol(protocol: u8) -> Self {
         const L4PROTO: u32 = 16;
-        Self::default().meta(L4PROTO).equals(&[6])
+        Self::default().meta(L4PROTO).equals(&[protocol])
     }
 
     /// `meta skuid USER`
     pub(super) fn of_user(self, user: u32) -> Self {
-        const SKUID: u32 = 10;
         self.meta(SKUID).equals(&user.to_ne_bytes())
+    }
+
+    /// `meta skuid >= 0`, which fails for a packet that no process has sent.
+    pub(super) fn of_any_user(self) -> Self {
+        self.meta(SKUID).compare(AT_LEAST, &[0; 4])
     }
 
     /// `meta priority PRIORITY`
@@ -32,25 +50,64 @@ impl RuleExpressions {
         self.meta(PRIORITY).equals(&priority.to_ne_bytes())
     }
 
-    /// `iif lo`; the loopback interface has index 1 in every namespace.
+    /// `iif lo`
     pub(super) fn on_loopback(self) -> Self {
-        const IIF: u32 = 4;
-        self.meta(IIF).equals(&1_u32.to_ne_bytes())
+        self.meta(IIF).equals(&LOOPBACK_INDEX)
     }
 
-    /// `tcp dport PORT`
+    /// `iif != lo`
+    pub(super) fn not_on_loopback(self) -> Self {
+        self.meta(IIF).compare(DIFFERENT, &LOOPBACK_INDEX)
+    }
+
+    /// `oif != lo`
+    pub(super) fn leaving_the_host(self) -> Self {
+        const OIF: u32 = 5;
+        self.meta(OIF).compare(DIFFERENT, &LOOPBACK_INDEX)
+    }
+
+    /// `th sport PORT`
+    pub(super) fn with_source_port(self, port: u16) -> Self {
+        self.load(TRANSPORT_HEADER, 0, 2).equals(&port.to_be_bytes())
+    }
+
+    /// `ip saddr NETWORK` or `ip6 saddr NETWORK`, in a table of the network's own family.
+    pub(super) fn with_source_in(self, network: IpNet) -> Self {
+        let (offset, length) = match network {
+            IpNet::V4(_) => (12, 4),
+            IpNet::V6(_) => (8, 16),
+        };
+        self.in_network(network, offset, length)
+    }
+
+    /// `@th,112,16 0`: a DNS message over UDP whose section of answers is empty.
+    pub(super) fn without_dns_answers(self) -> Self {
+        let (udp_header, count_of_answers) = (8, 6);
+        self.load(TRANSPORT_HEADER, udp_header + count_of_answers, 2)
+            .equals(&[0; 2])
+    }
+
+    /// `th dport PORT`
     pub(super) fn for_port(self, port: u16) -> Self {
         self.load(TRANSPORT_HEADER, 2, 2).equals(&port.to_be_bytes())
     }
 
     /// `ip daddr NETWORK` or `ip6 daddr NETWORK`
     pub(super) fn for_network(self, network: IpNet) -> Self {
+        self.in_family_of(network.addr()).with_destination_in(network)
+    }
+
+    /// The same in a table of the network's own family. A test of the family there crashes `nft list ruleset` of version 1.0.
+    pub(super) fn with_destination_in(self, network: IpNet) -> Self {
         let (offset, length) = match network {
             IpNet::V4(_) => (16, 4),
             IpNet::V6(_) => (24, 16),
         };
-        self.in_family_of(network.addr())
-            .load(NETWORK_HEADER, offset, length)
+        self.in_network(network, offset, length)
+    }
+
+    fn in_network(self, network: IpNet, offset: u32, length: u32) -> Self {
+        self.load(NETWORK_HEADER, offset, length)
             .mask(&octets(network.netmask()))
             .equals(&octets(network.network()))
     }
@@ -143,6 +200,59 @@ impl RuleExpressions {
         self.conntrack(state).mask(&invalid).equals(&invalid)
     }
 
+    /// `ct state & untracked == untracked`
+    pub(super) fn untracked(self) -> Self {
+        let (state, untracked) = (0, 64_u32.to_ne_bytes());
+        self.conntrack(state).mask(&untracked).equals(&untracked)
+    }
+
+    /// `ct direction reply`
+    pub(super) fn in_reply(self) -> Self {
+        let (direction, reply) = (1, [1]);
+        self.conntrack(direction).equals(&reply)
+    }
+
+    /// `counter dup to ADDRESS device lo`. The copy is untracked, and passes the output hook.
+    pub(super) fn copy_to(self, loopback: IpAddr) -> Self {
+        let second_register = 2;
+        let device = attributes()
+            .number(1, second_register)
+            .nested(2, &data(&LOOPBACK_INDEX));
+        self.add("counter", &attributes())
+            .add("immediate", &into_register().nested(2, &data(&octets(loopback))))
+            .add("immediate", &device)
+            .add(
+                "dup",
+                &attributes().number(1, REGISTER).number(2, second_register),
+            )
+    }
+
+    /// `udp dport set PORT ip daddr set ADDRESS`. NAT would not do, because it applies only to tracked packets.
+    pub(super) fn rewrite_destination(self, destination: SocketAddr) -> Self {
+        let (offset, header_checksum) = match destination {
+            SocketAddr::V4(_) => (16, Some(10)),
+            SocketAddr::V6(_) => (24, None),
+        };
+        self.store(TRANSPORT_HEADER, 2, &destination.port().to_be_bytes(), None)
+            .store(NETWORK_HEADER, offset, &octets(destination.ip()), header_checksum)
+    }
+
+    /// Writes a field, and corrects the checksum of UDP and the one at `checksum` in the same header.
+    fn store(self, header: u32, offset: u32, value: &[u8], checksum: Option<u32>) -> Self {
+        // `NFT_PAYLOAD_L4CSUM_PSEUDOHDR`. Unlike the offset of UDP's checksum, it spares a datagram that was sent without one.
+        let corrects_transport = 1;
+        let field = attributes()
+            .number(5, REGISTER)
+            .number(2, header)
+            .number(3, offset)
+            .number(4, value.len() as u32)
+            .number(6, checksum.is_some().into())
+            .number(7, checksum.unwrap_or(0))
+            .number(8, corrects_transport);
+        self.add("immediate", &into_register().nested(2, &data(value)))
+            .add("payload", &field)
+    }
+
     /// `ct status & dnat == 0`
     pub(super) fn not_redirected(self) -> Self {
         let (status, dnat) = (2, 32_u32.to_ne_bytes());
@@ -232,12 +342,15 @@ impl RuleExpressions {
     }
 
     fn equals(self, value: &[u8]) -> Self {
-        let equal = 0;
+        self.compare(EQUAL, value)
+    }
+
+    fn compare(self, operator: u32, value: &[u8]) -> Self {
         self.add(
             "cmp",
             &attributes()
                 .number(1, REGISTER)
-                .number(2, equal)
+                .number(2, operator)
                 .nested(3, &data(value)),
         )
     }
@@ -265,7 +378,7 @@ fn data(value: &[u8]) -> NetlinkAttributes {
     attributes().bytes(1, value)
 }
 
-const fn family(address: IpAddr) -> u8 {
+pub(super) const fn family(address: IpAddr) -> u8 {
     if address.is_ipv4() { 2 } else { 10 }
 }
 
@@ -284,3 +397,10 @@ const TRANSPORT_HEADER: u32 = 2;
 const SOURCE_NAT: u32 = 0;
 const DESTINATION_NAT: u32 = 1;
 const MARK: u32 = 3;
+const IIF: u32 = 4;
+const SKUID: u32 = 10;
+const EQUAL: u32 = 0;
+const DIFFERENT: u32 = 1;
+const AT_LEAST: u32 = 5;
+/// The loopback interface has this index in every namespace.
+const LOOPBACK_INDEX: [u8; 4] = 1_u32.to_ne_bytes();

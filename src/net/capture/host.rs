@@ -45,6 +45,14 @@ pub fn host_evidence(pod: &[IpAddr], node: &[IpAddr]) -> Option<HostEvidence> {
         .or_else(node_rules)
 }
 
+/// The hardware address of the first interface that has one. Network plugins choose it at random for each pod.
+#[must_use]
+pub fn hardware_address() -> Option<[u8; 6]> {
+    let interfaces = nix::ifaddrs::getifaddrs().ok()?;
+    let mut addresses = interfaces.filter_map(|interface| interface.address?.as_link_addr()?.addr());
+    addresses.find(|address| *address != [0; 6])
+}
+
 fn is_initial() -> bool {
     /// `NET_NS_INIT_INO`; older kernels give the namespace no fixed number.
     const INITIAL: u64 = 0xEFFF_FFF9;

@@ -1,6 +1,7 @@
-//! The table `inet bellwether` in the network namespace of this process.
+//! The tables `bellwether` in the network namespace of this process. The one of the family `inet` captures connections. Those of
+//! `ip` and `ip6` copy DNS answers, which the kernel cannot do in `inet`.
 //!
-//! Invariant: every change is one transaction of the kernel, so a packet sees either all old rules or all new ones.
+//! Invariant: every change of a table is one transaction of the kernel, so a packet sees either all its old rules or all new ones.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -8,9 +9,9 @@ use std::net::IpAddr;
 
 use rustix::net::netlink::NETFILTER;
 
-use super::expression;
 use super::netlink::{self, ACK, APPEND, CREATE, DUMP, NetlinkAttributes, attributes, values};
-use super::rules::{CaptureRules, RuleChain};
+use super::rules::{CaptureRules, LOOPBACK, OUTBOUND_CHAIN, RuleChain};
+use super::{dns, expression};
 
 /// A rule as the kernel lists it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -23,14 +24,50 @@ pub struct InstalledRule {
     pub packets: Option<u64>,
 }
 
-/// Replaces the table, or creates it.
+/// Replaces the tables, or creates them. A kernel that cannot copy DNS answers is no error, because only egress policies with
+/// names need them; [`dns::are_copied`] tells.
 ///
 /// # Errors
 /// The error of the kernel; nothing has changed then.
 pub fn install(rules: &CaptureRules) -> io::Result<()> {
     let for_callers = rules.any_caller_chains(&own_addresses());
     // Only the chains for callers need the module `nft_nat`, and the proxy works without them.
-    replace(rules.chains().into_iter().chain(for_callers)).or_else(|_| replace(rules.chains()))
+    replace(INET, rules.chains().into_iter().chain(for_callers))
+        .or_else(|_| replace(INET, rules.chains()))?;
+    match rules.copies_dns() {
+        true => copy_dns(),
+        false => remove_dns(),
+    }
+    Ok(())
+}
+
+/// Adds the rules for DNS to a pod whose outbound connections are captured without them.
+///
+/// # Errors
+/// The rules cannot be read.
+pub fn complete() -> io::Result<()> {
+    let rules = installed()?;
+    let has = |chain| rules.iter().any(|rule| rule.chain == chain);
+    if has(OUTBOUND_CHAIN) && !has(dns::COPY_CHAIN) {
+        copy_dns();
+    }
+    Ok(())
+}
+
+/// Each family has its own transaction, because a kernel may lack IPv6.
+fn copy_dns() {
+    for loopback in LOOPBACK {
+        drop(replace(
+            expression::family(loopback.addr()),
+            dns::chains(loopback),
+        ));
+    }
+}
+
+fn remove_dns() {
+    for family in [IP, IP6] {
+        drop(commit(family, &removal()));
+    }
 }
 
 /// Addresses of this network namespace at which callers can reach an application.
@@ -47,7 +84,7 @@ fn own_addresses() -> BTreeSet<IpAddr> {
     addresses.filter(|address| !address.is_loopback()).collect()
 }
 
-fn replace(chains: impl IntoIterator<Item = RuleChain>) -> io::Result<()> {
+fn replace(family: u8, chains: impl IntoIterator<Item = RuleChain>) -> io::Result<()> {
     let mut changes = removal();
     changes.push((NEW_TABLE, CREATE, table()));
     for chain in chains {
@@ -69,25 +106,33 @@ fn replace(chains: impl IntoIterator<Item = RuleChain>) -> io::Result<()> {
             changes.push((NEW_RULE, CREATE | APPEND, rule));
         }
     }
-    commit(&changes)
+    commit(family, &changes)
 }
 
-/// Deletes the table, if it exists.
+/// Deletes the tables, if they exist.
 ///
 /// # Errors
 /// The error of the kernel.
 pub fn remove() -> io::Result<()> {
-    commit(&removal())
+    commit(INET, &removal())?;
+    remove_dns();
+    Ok(())
 }
 
-/// Lists the rules of the table; empty if it does not exist.
+/// Lists the rules of the tables; empty if they do not exist.
 ///
 /// # Errors
 /// The error of the kernel.
 pub fn installed() -> io::Result<Vec<InstalledRule>> {
-    let listed = netlink::exchange(NETFILTER, &message(GET_RULE, DUMP, &table()))?;
+    let mut listed = Vec::new();
+    for family in [INET, IP, IP6] {
+        listed.extend(netlink::exchange(
+            NETFILTER,
+            &message(family, GET_RULE, DUMP, &table()),
+        )?);
+    }
     let rules = listed.iter().filter_map(|payload| {
-        let value = |kind| values(payload.get(INET.len()..)?, kind).next();
+        let value = |kind| values(payload.get(MESSAGE_HEAD..)?, kind).next();
         Some(InstalledRule {
             chain: text(value(RULE_CHAIN)?),
             description: value(RULE_USERDATA)
@@ -104,7 +149,7 @@ pub(super) fn names() -> io::Result<Vec<String>> {
     let any_family = [0; 4];
     let request = netlink::request(u16::from(SUBSYSTEM) << 8 | GET_CHAIN, DUMP, &any_family);
     let listed = netlink::exchange(NETFILTER, &request)?;
-    let chains = listed.iter().filter_map(|payload| payload.get(INET.len()..));
+    let chains = listed.iter().filter_map(|payload| payload.get(MESSAGE_HEAD..));
     let names = chains.flat_map(|chain| values(chain, TABLE_NAME).chain(values(chain, CHAIN_NAME)));
     Ok(names.map(text).collect())
 }
@@ -126,28 +171,32 @@ fn table() -> NetlinkAttributes {
     attributes().text(TABLE_NAME, "bellwether")
 }
 
-fn commit(changes: &[TableChange]) -> io::Result<()> {
+fn commit(family: u8, changes: &[TableChange]) -> io::Result<()> {
     let of_nftables = [0, 0, 0, SUBSYSTEM];
     let mut batch = netlink::request(BATCH_BEGIN, 0, &of_nftables);
     for (index, (kind, flags, attributes)) in changes.iter().enumerate() {
         // All errors are reported before the acknowledgement of the last change.
         let ack = if index + 1 == changes.len() { ACK } else { 0 };
-        batch.extend(message(*kind, flags | ack, attributes));
+        batch.extend(message(family, *kind, flags | ack, attributes));
     }
     batch.extend(netlink::request(BATCH_END, 0, &of_nftables));
     netlink::exchange(NETFILTER, &batch).map(drop)
 }
 
-fn message(kind: u16, flags: u16, attributes: &NetlinkAttributes) -> Vec<u8> {
+fn message(family: u8, kind: u16, flags: u16, attributes: &NetlinkAttributes) -> Vec<u8> {
     netlink::request(
         u16::from(SUBSYSTEM) << 8 | kind,
         flags,
-        &[&INET[..], &attributes.0].concat(),
+        &[&[family, 0, 0, 0][..], &attributes.0].concat(),
     )
 }
 
-/// `nfgenmsg` for the family `inet`, which covers IPv4 and IPv6.
-const INET: [u8; 4] = [1, 0, 0, 0];
+/// The size of `nfgenmsg`, which begins with the family.
+const MESSAGE_HEAD: usize = 4;
+/// The family that covers IPv4 and IPv6.
+const INET: u8 = 1;
+const IP: u8 = 2;
+const IP6: u8 = 10;
 const SUBSYSTEM: u8 = 10;
 const BATCH_BEGIN: u16 = 16;
 const BATCH_END: u16 = 17;

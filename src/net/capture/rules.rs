@@ -16,6 +16,9 @@ pub(crate) const TO_SIDECAR: u32 = 5;
 /// The same for a connection to the application that is to show the address of its caller.
 pub(super) const AS_ANY_CALLER: u32 = 1;
 
+/// The chain that redirects the connections of local processes.
+pub(super) const OUTBOUND_CHAIN: &str = "outbound";
+
 /// Hop limit by which a swapped IPv6 connection says which address of the pod it is for, because its destination is taken by
 /// the caller's. Addresses that differ in a single byte get different values, unless that byte is 0 in one and 255 in the other.
 pub(super) fn hop_limit_for(own: IpAddr) -> u8 {
@@ -55,6 +58,12 @@ pub(super) struct RuleChain {
 type DescribedRule = (String, RuleExpressions);
 
 impl CaptureRules {
+    /// True if DNS answers are copied too. Only a pod's sidecar reads them, and a host may receive a great many.
+    #[must_use]
+    pub const fn copies_dns(&self) -> bool {
+        self.outbound.is_some() && !self.is_host
+    }
+
     pub(super) fn chains(&self) -> Vec<RuleChain> {
         let nat = |name, hook, rules| RuleChain {
             name,
@@ -65,7 +74,7 @@ impl CaptureRules {
         };
         let outbound = self
             .outbound
-            .map(|port| nat("outbound", OUTPUT, self.outbound_rules(port)));
+            .map(|port| nat(OUTBOUND_CHAIN, OUTPUT, self.outbound_rules(port)));
         let inbound = self.inbound.map(|port| RuleChain {
             priority: if self.is_host { AFTER_DSTNAT } else { DSTNAT },
             ..nat("inbound", PREROUTING, self.inbound_rules(port))
@@ -259,15 +268,15 @@ fn redirect(condition: RuleExpressions, port: u16) -> DescribedRule {
     )
 }
 
-const LOOPBACK: [IpNet; 2] = [
+pub(super) const LOOPBACK: [IpNet; 2] = [
     IpNet::new_assert(IpAddr::V4(Ipv4Addr::LOCALHOST), 8),
     IpNet::new_assert(IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
 ];
 const LINK_LOCAL: IpNet = IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0)), 10);
 
 const PREROUTING: u32 = 0;
-const INPUT: u32 = 1;
-const OUTPUT: u32 = 3;
+pub(super) const INPUT: u32 = 1;
+pub(super) const OUTPUT: u32 = 3;
 const POSTROUTING: u32 = 4;
 /// Usual priority of chains that change the source.
 const SRCNAT: i32 = 100;

@@ -268,10 +268,7 @@ fn bytes(
         crate::callers::refused(&worker, &listener, &peer);
         return Err(capture::refuse(&mut io, RefusalCause::Port(destination), &peer));
     };
-    let cleared = outgoing
-        .as_ref()
-        .and_then(|connection| connection.clearance().ok());
-    let world = Rc::new(capture.toward(cleared.unwrap_or(destination), role.as_deref(), source));
+    let world = Rc::new(capture.toward(destination, role.as_deref(), source));
     Ok(Rest::Bytes(Box::pin(async move {
         let _role = role;
         tcp::serve_as(

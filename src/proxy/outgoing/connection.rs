@@ -1,7 +1,7 @@
 //! A connection to a pod or an outside host whose bytes are passed on.
 //!
-//! An outside host gets its name from the client's first bytes. But the client of MySQL or SMTP sends none until the server has
-//! spoken, so a silent client is judged by its address. If it then speaks first after all, it is judged again by its name.
+//! The client's first bytes may show a name. But the client of MySQL or SMTP sends none until the server has spoken, so a silent
+//! client is judged by the names of its address alone. If it then speaks first after all, it is judged again.
 //!
 //! Invariant: no byte reaches a host that the enforced policies deny, and a reload that denies a host ends its open connections.
 
@@ -13,7 +13,6 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bellwether_core::Reason;
-use bellwether_core::egress::Verdict;
 use bellwether_core::status::{Loss, is_failure};
 use bellwether_net::Io;
 use bellwether_snapshot::Listener;
@@ -29,6 +28,8 @@ use crate::Worker;
 const SILENCE: Duration = Duration::from_millis(50);
 /// Longest wait for a name. A JVM on a small CPU quota can need a second or two for its first TLS hello.
 const PATIENCE: Duration = Duration::from_secs(3);
+/// Greatest number of bytes that are gathered in search of a name. No TLS hello or request head is longer.
+const MAX_OPENING: usize = 80 << 10;
 
 /// What becomes of a connection to a port that is not known to speak HTTP.
 pub(crate) enum Screened {
@@ -44,9 +45,9 @@ pub(crate) struct OutgoingConnection {
     /// The policies by which it was last judged.
     egress: RefCell<Option<Arc<Egress>>>,
     clearance: RefCell<Clearance>,
-    /// The name under which it is known to have the right address, so that a reload needs no new lookup.
-    verified: RefCell<Option<Box<str>>>,
     opening: RefCell<Opening>,
+    /// What the client has sent while the opening is incomplete, if nothing holds its bytes back.
+    first_bytes: RefCell<Vec<u8>>,
     metrics: OnceCell<Arc<CallMetrics>>,
     is_counted: Cell<bool>,
 }
@@ -65,9 +66,9 @@ pub(crate) async fn screen(
         call,
         mesh: Arc::clone(mesh),
         egress: RefCell::new(egress.cloned()),
-        clearance: RefCell::new(Ok(address)),
-        verified: RefCell::default(),
+        clearance: RefCell::new(Ok(())),
         opening: RefCell::new(Opening::Incomplete),
+        first_bytes: RefCell::default(),
         metrics: OnceCell::new(),
         is_counted: Cell::new(false),
     };
@@ -78,10 +79,14 @@ pub(crate) async fn screen(
         return (io, Screened::Bytes(connection));
     };
     let mut seen = BytesMut::new();
-    let mut opening = read_opening(worker, &mut io, &mut seen, SILENCE).await;
+    let mut opening = Opening::Incomplete;
+    if !connection.expects_greeting(worker) {
+        opening = read_opening(worker, &mut io, &mut seen, SILENCE).await;
+    }
     if opening == Opening::Incomplete {
-        let is_admitted = connection.judge(egress, None).await.is_ok();
-        if !is_admitted && egress.enforced.allows_names(address.port()) {
+        // Only its address can give a silent client a denied name, and the copy of that answer may have come after the connection.
+        mesh.update_names(&connection.call);
+        if connection.call.needs_shown_name(&egress.enforced) {
             opening = read_opening(worker, &mut io, &mut seen, PATIENCE).await;
         }
     }
@@ -89,10 +94,11 @@ pub(crate) async fn screen(
     if matches!(opening, Opening::Http(_)) && egress.all.parses(address, opening.name()) {
         return (io, Screened::Requests(connection.call));
     }
-    if opening != Opening::Incomplete {
-        drop(connection.judge(egress, opening.name()).await);
-        connection.opening.replace(opening);
-    }
+    let clearance = mesh
+        .clear_new(&egress.enforced, &connection.call, opening.name())
+        .await;
+    *connection.clearance.borrow_mut() = clearance;
+    connection.opening.replace(opening);
     (io, Screened::Bytes(connection))
 }
 
@@ -116,53 +122,25 @@ async fn read_opening(worker: &Worker, io: &mut Io, seen: &mut BytesMut, patienc
 }
 
 impl OutgoingConnection {
-    /// The address to connect to, or the reason for a denial.
+    /// The latest verdict of the enforced policies.
     pub(crate) fn clearance(&self) -> Clearance {
         self.clearance.borrow().clone()
     }
 
-    /// Decides before the connection is opened, when it can still be sent to another address.
-    async fn judge(&self, egress: &Egress, shown: Option<&str>) -> Clearance {
-        let name = match shown {
-            Some(name) => Some(name),
-            None => egress.name_at(&egress.enforced, self.call.address).await,
-        };
-        let clearance = egress.clear(&egress.enforced, self.call.address, name).await;
-        let is_by_name = egress.enforced.judge(self.call.address, name) == Verdict::AllowedByName;
-        self.verified
-            .replace(name.filter(|_| is_by_name || shown.is_none()).map(Box::from));
+    /// Decides about the connection once it is open. A denial is final.
+    fn judge_again(&self, egress: &Egress) -> Clearance {
+        self.clearance()?;
+        let clearance = self
+            .mesh
+            .clear(&egress.enforced, &self.call, self.opening.borrow().name());
         self.clearance.borrow_mut().clone_from(&clearance);
         clearance
     }
 
-    /// Decides about the connection once it is open. It may stay only if its present address is permitted.
-    async fn judge_again(&self, egress: &Egress) -> Result<(), Arc<str>> {
-        let address = self.clearance()?;
-        let verified = self.verified.borrow().clone();
-        let name = self
-            .opening
-            .borrow()
-            .name()
-            .map(Box::from)
-            .or_else(|| verified.clone());
-        let is_admitted = !matches!(
-            egress.enforced.judge(address, name.as_deref()),
-            Verdict::Denied(_)
-        );
-        if is_admitted && name.is_some() && name == verified {
-            return Ok(());
-        }
-        let clearance = match egress.clear(&egress.enforced, address, name.as_deref()).await {
-            Ok(other) if other != address => Err(format!(
-                "{} is not an address of {}",
-                address.ip(),
-                name.as_deref().unwrap_or_default()
-            )
-            .into()),
-            clearance => clearance,
-        };
-        self.clearance.borrow_mut().clone_from(&clearance);
-        clearance.map(drop)
+    /// True if the server has spoken first on the last connection to the same target.
+    fn expects_greeting(&self, worker: &Worker) -> bool {
+        let known = worker.metrics.known_calls_to(&self.call.likely_key(false));
+        known.is_some_and(|metrics| metrics.server_speaks_first())
     }
 
     /// Holds back the first bytes of a client that was admitted in silence, until they have been judged.
@@ -171,7 +149,7 @@ impl OutgoingConnection {
         worker: &Worker,
         client: &mut Tunnel,
         server: &mut Tunnel,
-    ) -> Result<(), Arc<str>> {
+    ) -> Clearance {
         let egress = self.egress.borrow().clone();
         let is_open = *self.opening.borrow() == Opening::Incomplete;
         let Some(egress) =
@@ -195,7 +173,7 @@ impl OutgoingConnection {
             () = wheel.sleep_until(wheel.now().plus(PATIENCE)) => {}
         }
         self.opening.replace(Opening::of(client.ahead()));
-        self.judge_again(&egress).await
+        self.judge_again(&egress)
     }
 
     /// Completes when a reload has denied the connection.
@@ -209,13 +187,8 @@ impl OutgoingConnection {
                 (worker.reader.current().successor(listener)).map(|listener| listener.egress.clone());
             let current = current.unwrap_or_else(|| self.egress.borrow().clone());
             let before = self.egress.replace(current.clone());
-            let rules = [&before, &current]
-                .map(|egress| egress.as_ref().map(|egress| (&egress.enforced, &egress.all)));
-            if rules[0] != rules[1] {
-                let judged = match &current {
-                    Some(egress) => self.judge_again(egress).await,
-                    None => Ok(()),
-                };
+            if before != current {
+                let judged = current.map_or(Ok(()), |egress| self.judge_again(&egress));
                 if let Some(metrics) = self.metrics.get() {
                     self.report(metrics);
                 }
@@ -236,22 +209,30 @@ impl OutgoingConnection {
 
     /// The handle of its target, if that does not depend on bytes that are still to come.
     pub(crate) fn known_metrics(&self, worker: &Worker) -> Option<&Arc<CallMetrics>> {
-        let expects_greeting = || {
-            let known = worker.metrics.known_calls_to(&self.call.likely_key(false));
-            known.is_some_and(|metrics| metrics.server_speaks_first())
-        };
-        let is_known =
-            !self.call.is_outside || *self.opening.borrow() != Opening::Incomplete || expects_greeting();
+        let is_known = !self.call.is_outside
+            || *self.opening.borrow() != Opening::Incomplete
+            || self.expects_greeting(worker);
         is_known.then(|| self.count(worker, None))
     }
 
-    /// The same once the first bytes have come. `from_client` is empty if they are the server's.
-    pub(crate) fn metrics_after(&self, worker: &Worker, from_client: &[u8]) -> &Arc<CallMetrics> {
-        self.opening.replace(match Opening::of(from_client) {
+    /// The same once these bytes have come, unless more could still show a name. `from_client` is empty if they are the server's.
+    pub(crate) fn metrics_after(&self, worker: &Worker, from_client: &[u8]) -> Option<&Arc<CallMetrics>> {
+        let mut seen = self.first_bytes.take();
+        let opening = match seen.is_empty() {
+            true => Opening::of(from_client),
+            false => Opening::of(&[&seen, from_client].concat()),
+        };
+        // An audit has to find the same name as enforcement, which waits for the whole hello.
+        if opening == Opening::Incomplete && !from_client.is_empty() && seen.len() < MAX_OPENING {
+            seen.extend_from_slice(from_client);
+            self.first_bytes.replace(seen);
+            return None;
+        }
+        self.opening.replace(match opening {
             Opening::Incomplete => Opening::Other(None),
             complete => complete,
         });
-        self.count(worker, None)
+        Some(self.count(worker, None))
     }
 
     /// Counts a connection that has ended, unless it has been counted while it was open.
@@ -273,6 +254,10 @@ impl OutgoingConnection {
             let key = self.key();
             self.mesh.remember_target(&self.call, &key);
             let metrics = worker.metrics.calls_to(key);
+            if self.call.is_outside {
+                self.mesh
+                    .note_outside_call(&self.call, self.opening.borrow().name(), &metrics);
+            }
             self.report(&metrics);
             metrics
         });
@@ -283,20 +268,20 @@ impl OutgoingConnection {
     }
 
     fn key(&self) -> CallKey {
-        let verified = self.verified.borrow();
-        match (&*self.opening.borrow(), verified.as_deref()) {
-            (Opening::Incomplete, None) => self.call.likely_key(false),
-            (opening, verified) => self.call.key(opening.name().or(verified), false),
+        match &*self.opening.borrow() {
+            Opening::Incomplete => self.call.likely_key(false),
+            opening => self.call.key(opening.name(), false),
         }
     }
 
     fn report(&self, metrics: &Arc<CallMetrics>) {
-        let opening = self.opening.borrow();
         super::report(
+            &self.mesh,
             self.egress.borrow().as_ref(),
-            metrics,
+            &self.call,
+            self.opening.borrow().name(),
             &self.clearance.borrow(),
-            opening.name(),
+            metrics,
         );
     }
 }

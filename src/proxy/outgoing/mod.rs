@@ -3,44 +3,42 @@
 //! Invariant: without a policy that is enforced or parses HTTP, no call waits for anything here, and none is changed.
 
 mod connection;
+mod lookups;
 mod opening;
 mod requests;
 mod waits;
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bellwether_core::status::EgressNote;
-use bellwether_snapshot::mesh::{Clearance, Egress};
+use bellwether_snapshot::mesh::{Clearance, DirectCall, Egress, Mesh};
 use bellwether_telemetry::calls::CallMetrics;
 
 pub(crate) use self::connection::{OutgoingConnection, Screened, screen};
+pub(crate) use self::lookups::Lookups;
 pub(crate) use self::requests::{OutgoingRequests, ViewOfHost, serve};
 pub(crate) use self::waits::Waits;
 
-/// Tells `status` what the policies say about a call. Those in audit mode are asked in the background, so they delay nothing.
+/// Tells `status` what the policies say about a call. An objection in audit mode is confirmed in the background, so it delays nothing.
 fn report(
+    mesh: &Arc<Mesh>,
     egress: Option<&Arc<Egress>>,
-    metrics: &Arc<CallMetrics>,
+    call: &DirectCall,
+    shown: Option<&str>,
     clearance: &Clearance,
-    name: Option<&str>,
+    metrics: &Arc<CallMetrics>,
 ) {
     match (clearance, egress) {
         (Err(why), _) => metrics.note_egress(Some(EgressNote::Denied(Arc::clone(why)))),
-        (Ok(address), Some(egress)) if egress.is_audited() => {
-            let audit = audit(
-                Arc::clone(egress),
-                Arc::clone(metrics),
-                *address,
-                name.map(Box::from),
-            );
-            tokio::task::spawn_local(audit);
+        (Ok(()), Some(egress)) if egress.is_audited() && !call.is_allowed(&egress.all, shown) => {
+            let (mesh, egress, metrics) = (Arc::clone(mesh), Arc::clone(egress), Arc::clone(metrics));
+            let call = call.clone();
+            let shown = shown.map(str::to_owned);
+            tokio::task::spawn_local(async move {
+                let clearance = mesh.clear_new(&egress.all, &call, shown.as_deref()).await;
+                metrics.note_egress(clearance.err().map(EgressNote::WouldBeDenied));
+            });
         }
-        (Ok(_), _) => metrics.note_egress(None),
+        (Ok(()), _) => metrics.note_egress(None),
     }
-}
-
-async fn audit(egress: Arc<Egress>, metrics: Arc<CallMetrics>, address: SocketAddr, name: Option<Box<str>>) {
-    let clearance = egress.clear(&egress.all, address, name.as_deref()).await;
-    metrics.note_egress(clearance.err().map(EgressNote::WouldBeDenied));
 }

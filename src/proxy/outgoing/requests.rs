@@ -1,7 +1,7 @@
 //! Requests to a pod or an outside host, and each backend's share of the requests on a weighted route.
 //!
-//! One connection can carry requests for several hosts, so each host gets its own view of the snapshot, with the address that the
-//! egress policy has cleared. Nearly all connections have one host, which is judged once for each snapshot.
+//! One connection can carry requests for several hosts, so each host gets its own view of the snapshot, with the verdict of
+//! the egress policy. Nearly all connections have one host, which is judged once for each snapshot.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -11,7 +11,7 @@ use bellwether_core::status::Loss;
 use bellwether_core::{AttemptOutcome, Reason};
 use bellwether_headers::HeaderFlags;
 use bellwether_net::PeerInfo;
-use bellwether_snapshot::mesh::{Clearance, DirectCall};
+use bellwether_snapshot::mesh::DirectCall;
 use bellwether_telemetry::calls::{CallFailure, CallMetrics, WaitEnd};
 use bellwether_wire::{Inbound, LocalFuture, Reply};
 use http::Version;
@@ -80,28 +80,25 @@ async fn view_of_host(
     host: Box<[u8]>,
 ) -> Rc<ConnectionView> {
     let name = name_in_authority(&host);
-    let egress = view.listener().and_then(|listener| listener.egress.as_ref());
-    let egress = egress.filter(|_| call.is_outside);
-    let clearance: Clearance = match egress {
-        Some(egress) => {
-            egress
-                .clear(&egress.enforced, call.address, name.as_deref())
-                .await
-        }
-        None => Ok(call.address),
+    let shown = name.as_deref();
+    let listener = view.listener().filter(|_| call.is_outside);
+    let mesh = listener.and_then(|listener| listener.capture.as_ref()?.mesh.as_ref());
+    let egress = listener.and_then(|listener| listener.egress.as_ref());
+    let clearance = match mesh.zip(egress) {
+        Some((mesh, egress)) => mesh.clear_new(&egress.enforced, call, shown).await,
+        None => Ok(()),
     };
-    let metrics = worker.metrics.calls_to(call.key(name.as_deref(), true));
-    super::report(egress, &metrics, &clearance, name.as_deref());
-    let other_address = clearance
-        .as_ref()
-        .ok()
-        .filter(|address| **address != call.address);
+    let metrics = worker.metrics.calls_to(call.key(shown, true));
+    if let Some(mesh) = mesh {
+        mesh.note_outside_call(call, shown, &metrics);
+        super::report(mesh, egress, call, shown, &clearance, &metrics);
+    }
     let requests = OutgoingRequests {
         metrics,
-        denial: clearance.as_ref().err().cloned(),
+        denial: clearance.clone().err(),
     };
-    let of_host = Rc::new(view.with_outgoing(requests, other_address.copied()));
-    // A denial may be due to a lookup that has failed, so the next request is judged anew.
+    let of_host = Rc::new(view.with_outgoing(requests));
+    // The pod may yet receive the address under an allowed name, so after a denial the next request is judged anew.
     if clearance.is_ok() {
         view.of_host.replace(Some((host, Rc::clone(&of_host))));
     }

@@ -1,7 +1,7 @@
 //! Where requests come from, and the snapshot that they see.
 
 use std::cell::RefCell;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
@@ -169,14 +169,10 @@ impl ConnectionView {
         })
     }
 
-    /// A copy for the requests to one target, which go to `address` if that is not the one that the client has called.
-    pub(crate) fn with_outgoing(&self, outgoing: OutgoingRequests, address: Option<SocketAddr>) -> Self {
-        let capture = self.listener().and_then(|listener| listener.capture.as_ref());
+    /// A copy for the requests to one target.
+    pub(crate) fn with_outgoing(&self, outgoing: OutgoingRequests) -> Self {
         Self {
-            snapshot: match capture.zip(address) {
-                Some((capture, address)) => capture.toward(address, self.role.as_deref(), &self.snapshot),
-                None => Arc::clone(&self.snapshot),
-            },
+            snapshot: Arc::clone(&self.snapshot),
             extent: self.extent.clone(),
             source: self.source.clone(),
             hop: self.hop.clone(),

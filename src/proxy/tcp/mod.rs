@@ -37,7 +37,7 @@ use bytes::Bytes;
 use crate::admission::{Admission, check_overload, while_placed};
 use crate::callers;
 use crate::leader::tie::{Tie, while_tied};
-use crate::outgoing::OutgoingConnection;
+use crate::outgoing::{Lookups, OutgoingConnection};
 use crate::request::permit::{ConnectionPermit, RouteRefusal, Withdrawal};
 use crate::timeline::{LazyTimeline, PickFacts, noting_wait};
 use crate::worker::Worker;
@@ -697,6 +697,7 @@ impl ConnectionCx {
             &self.carried,
             awaiting_since,
         );
+        watch.lookups = Lookups::of(&self.listener, &self.peer);
         watch.measure_waits(self.outgoing.as_deref());
         let idle = self.tcp.idle_timeout;
         let endpoint = &mut leg.tunnel;

@@ -8,7 +8,7 @@ use bellwether_consistency::group::review::GRACE;
 use bellwether_core::{Moment, Reason};
 
 use crate::leader::tie::Tie;
-use crate::outgoing::{OutgoingConnection, Waits};
+use crate::outgoing::{Lookups, OutgoingConnection, Waits};
 use crate::worker::Worker;
 use bellwether_cluster::Cluster;
 use bellwether_snapshot::capture::PASSED;
@@ -29,6 +29,8 @@ pub(super) struct ConnectionObserver<'a> {
     /// The task, while the connection is to end in its next pause.
     ending: Option<(Reason, Waker)>,
     measured: Measured<'a>,
+    /// Set if the endpoint is a name server that the application has called.
+    pub(super) lookups: Option<Box<Lookups<'a>>>,
     /// Reason why the observer has ended the connection.
     pub(super) reason: Option<Reason>,
 }
@@ -60,6 +62,7 @@ impl<'a> ConnectionObserver<'a> {
             awaiting_since,
             ending: None,
             measured: Measured::No,
+            lookups: None,
             reason: None,
         }
     }
@@ -82,7 +85,7 @@ impl<'a> ConnectionObserver<'a> {
     /// `from_client` is empty for bytes of the server.
     fn waits(&mut self, from_client: &[u8]) -> Option<&mut Waits> {
         if let Measured::FromFirstBytes(outgoing) = self.measured {
-            let metrics = Arc::clone(outgoing.metrics_after(self.worker, from_client));
+            let metrics = Arc::clone(outgoing.metrics_after(self.worker, from_client)?);
             self.measured = Measured::Yes(Waits::new(metrics, self.worker.tools.wheel.now()));
         }
         match &mut self.measured {
@@ -136,7 +139,10 @@ impl TunnelObserver for ConnectionObserver<'_> {
         }
     }
 
-    fn said(&mut self, _bytes: &[u8]) {
+    fn said(&mut self, bytes: &[u8]) {
+        if let Some(lookups) = &mut self.lookups {
+            lookups.server_sent(bytes);
+        }
         let wheel = &self.worker.tools.wheel;
         if let Some(waits) = self.waits(&[]) {
             waits.server_sent(|| wheel.now());

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `*` | the configuration |
 //! | `identity/` | certificate with key, and roots. The proxy watches them like any others |
-//! | `link/` | ticket, directory, and the files that were last received and last loaded |
+//! | `link/` | ticket, directory, the names that the pod has resolved, and the files that were last received and last loaded |
 //!
 //! The folder is in memory, so its files are read and written without a thread of their own.
 

@@ -108,6 +108,12 @@ impl SidecarLink {
         }
     }
 
+    /// Where the sidecar keeps the names that its pod has resolved.
+    #[must_use]
+    pub fn names_file(&self) -> PathBuf {
+        self.own_file.with_file_name("names.jsonl")
+    }
+
     /// Moves the directory to where the proxy reads it. Returns what only this pod gets.
     pub fn attach(&mut self, directory: &watch::Sender<ServiceDirectory>) -> watch::Receiver<Own> {
         directory.send_replace(self.directory.send_replace(ServiceDirectory::default()));

@@ -112,7 +112,7 @@ pub(crate) fn egress(cx: &CompileContext<'_>) -> Option<Egress> {
         }
         all.0.push(policy);
     }
-    (!all.0.is_empty()).then(|| Egress::new(enforced, all))
+    (!all.0.is_empty()).then_some(Egress { enforced, all })
 }
 
 /// Discovery of a cluster whose pods belong to the mesh.

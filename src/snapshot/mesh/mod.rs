@@ -8,7 +8,7 @@ mod addresses;
 mod compile;
 mod egress;
 mod followed;
-mod host_addresses;
+mod names;
 mod neighbours;
 mod plain_text;
 mod probes;
@@ -31,6 +31,7 @@ pub use self::compile::{MeshPlan, follow_services};
 pub(crate) use self::compile::{caller_rules, egress, of_cluster, plan, settings};
 pub use self::egress::{Clearance, Egress};
 pub use self::followed::{FollowState, FollowedService, FollowedServices};
+pub use self::names::{AnswerStream, PodNames};
 pub use self::plain_text::{PlainText, PlainTextLog, PlainTextUse};
 pub use self::probes::{KubeletProbes, ProbedPort};
 pub use self::targets::DirectCall;
@@ -77,6 +78,8 @@ pub struct MeshState {
     pub followed: FollowedServices,
     /// Pods that were called by their address.
     pub addresses: PodAddresses,
+    /// The names under which this pod has received addresses.
+    pub names: PodNames,
     /// This pod.
     pub own_pod: watch::Sender<OwnPod>,
     /// Probes of this pod.
@@ -165,7 +168,7 @@ impl Mesh {
             let (role, is_http) = self.to_service(port).await;
             return (role, is_http, None);
         }
-        let call = self.direct_call(destination, pod.as_ref());
+        let call = Box::pin(self.direct_call(destination, pod.as_ref())).await;
         let (name, sidecar) = pod.map_or((None, Sidecar::Unknown), |pod| {
             let admitted = pod.service.filter(|service| self.admits_plain_text(service));
             (admitted.or(pod.name), pod.sidecar.at(destination.port()))

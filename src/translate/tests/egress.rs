@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_core::egress::Verdict;
+use bellwether_core::egress::{Call, ReceivedName};
 use bellwether_snapshot::compile::Compiled;
 use bellwether_translate::PolicyReview;
 use bellwether_translate::mesh::{Files, Pod};
@@ -42,8 +42,17 @@ fn permitted(policies: &[Value], pod: &Pod) -> String {
     let address = "203.0.113.1:443".parse().expect("an address");
     let is_permitted = |host: &&str| {
         listener.egress.as_ref().is_none_or(|egress| {
-            let verdict = egress.enforced.judge(address, Some(&format!("{host}.example")));
-            !matches!(verdict, Verdict::Denied(_))
+            let name = format!("{host}.example");
+            let received = [ReceivedName {
+                name: name.as_str().into(),
+                foreign_server: None,
+            }];
+            let call = Call {
+                address,
+                received: &received,
+                shown: Some(&name),
+            };
+            egress.enforced.judge(call).is_ok()
         })
     };
     Vec::from_iter(["mail", "pay", "other"].into_iter().filter(is_permitted)).join(" ")

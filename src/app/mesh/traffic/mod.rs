@@ -107,13 +107,23 @@ impl TrafficMeter {
                 report.problems.push((about.clone(), problem(finding, &snapshot)));
             }
         }
-        for (key, _) in admin.recorder.process().called_targets() {
+        let mut other_hosts = Vec::new();
+        for (key, metrics) in admin.recorder.process().called_targets() {
             match key.target {
                 other if **other.name() == *OTHER_HOSTS => report.is_truncated = true,
-                CallTarget::Outside(host) => report.outside.push((host.to_string(), key.port)),
+                CallTarget::Outside(host) => {
+                    report.outside.push((host.to_string(), key.port));
+                    other_hosts.extend(
+                        metrics
+                            .other_hosts()
+                            .iter()
+                            .map(|host| (host.to_string(), key.port)),
+                    );
+                }
                 CallTarget::Service(_) | CallTarget::Pod(_) => {}
             }
         }
+        report.outside.extend(other_hosts);
         report.bound();
         report
     }
