@@ -38,6 +38,7 @@ PACKAGES = {
     "nsenter": "util-linux",
     "ip": "iproute2",
     "nft": "nftables",
+    "dnsmasq": "dnsmasq-base",
     "valgrind": "valgrind",
     "strace": "strace",
     "etcd": "etcd-server",

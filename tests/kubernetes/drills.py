@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 from drills_check import deleted_secret, failed_calls, rolling_update
-from drills_egress import canary_recipe, egress, three_incidents
+from drills_egress import canary_recipe, egress, resolved_names, three_incidents
 from drills_lab import CHART_FOLDER, MeshLab
 from drills_leaders import postgres_leader, redis_leader
 from drills_manifests import manifests
@@ -40,6 +40,7 @@ LONG = [
     failed_calls,
     three_incidents,
     egress,
+    resolved_names,
     canary_recipe,
     deleted_secret,
     api_requests,

@@ -2,8 +2,10 @@
 
 import contextlib
 import json
+import os
 import re
 import shutil
+import signal
 import threading
 import time
 from collections.abc import Iterator
@@ -13,10 +15,10 @@ import checkout
 import gateway_lab
 from control_plane import ROOT, Json, attempt, run, until
 from drills_check import CLEAN, check, finds, repeating
-from drills_lab import RESET, UNMESHED, MeshLab, Running, outcome, pod, policy, reference, service
+from drills_lab import RELEASE, RESET, UNMESHED, MeshLab, Running, outcome, pod, policy, reference, service
 from drills_view import DEADLINE, Generator, page
-from gateway_lab import manifest
-from shop import PROGRAMS, SHARED
+from gateway_lab import SYSTEM, manifest
+from shop import PROGRAMS, SHARED, is_ready, process, statuses
 
 #: The node has both addresses, and pods know them by these names.
 PAY, MAIL = "198.51.100.7", "198.51.100.8"
@@ -151,11 +153,11 @@ def egress(lab: MeshLab) -> None:
     lab.undo.callback(attempt, "kubectl -n billing delete bellwetherpolicy egress")
     lab.has("BellwetherPolicy", "billing/egress", "Accepted=True")
 
-    statuses = set()
-    with repeating(lambda: statuses.add(status(MAIL, "mail.example")), lambda: status(PAY, checkout.PROVIDER)):
+    seen = set()
+    with repeating(lambda: seen.add(status(MAIL, "mail.example")), lambda: status(PAY, checkout.PROVIDER)):
         expected = ["in audit mode would deny the calls of billing/invoices to mail.example:8080"]
         lab.becomes("an audit reports the other host", objections, expected)
-        lab.equal("and lets its calls through", set(statuses), {200})
+        lab.equal("and lets its calls through", set(seen), {200})
         run("kubectl apply -f -", text.replace("mode: audit", "mode: enforce"))
         lab.becomes("enforcing denies them", lambda: status(MAIL, "mail.example"), 403)
         lab.becomes("which the view shows", objections, ["denies the calls of billing/invoices to mail.example:8080"])
@@ -176,6 +178,51 @@ def egress(lab: MeshLab) -> None:
     for wrong, message in [({"allow": [{"hosts": ["https://pay.example"]}]}, "is not a host"), ({"mode": "audit"}, "needs `allow` or `deny`")]:
         is_admitted, said = lab.admit(policy("billing/wrong", namespace, egress=wrong))
         lab.check(f"`kubectl apply` refuses {wrong}", not is_admitted and message in said, said)
+
+
+def resolved_names(lab: MeshLab) -> None:
+    """A policy goes by the names that a pod has resolved: for a database, after a restart of the sidecar, and without a controller"""
+    prepare(lab, "ledger")
+    for address in (PAY, MAIL):
+        database = lab.undo.enter_context(checkout.server("db", SHARED, address))
+        database.daemon_threads = True
+        threading.Thread(target=database.serve_forever, daemon=True).start()
+        lab.undo.callback(database.shutdown)
+    [caller] = lab.start(pod("ledger/books", "sleep 900"))
+    lab.add(service("ledger/members", "db", {"name": "mysql", "port": 3306}, clusterIP="None"))
+
+    def resolve(name: str) -> str:
+        return caller.execute(f"""{PROGRAMS}/conda/bin/python3 -c 'import socket; print(socket.gethostbyname("{name}"))'""").strip()
+
+    def responds(address: str) -> bool:
+        time.sleep(0.2)
+        with contextlib.suppress(OSError), caller.connect(address, 3306) as connection:
+            connection.sendall(b"?")
+            return connection.recv(1) == b"!"
+        return False
+
+    def scale(replicas: int) -> None:
+        run(f"kubectl -n {SYSTEM} scale deployment/{RELEASE} --replicas {replicas}")
+        until(f"{replicas} controllers", lambda: list(map(is_ready, lab.items("Pod", SYSTEM))) == [True] * replicas)
+
+    addresses = [resolve(f"db.{stage}.example") for stage in ("staging", "production")]
+    lab.equal("control: without a policy, both databases respond", list(map(responds, addresses)), [True, True])
+    rule = '{ hosts: ["db.staging.example"], ports: [3306] }'
+    lab.becomes("`egress` prints the name of a database", lambda: rule in run("bellwether-gateway egress -n ledger"))
+    namespace = {"group": "", "kind": "Namespace", "name": "ledger"}
+    lab.add(policy("ledger/egress", namespace, egress={"allow": [{"hosts": ["*.staging.example"]}]}))
+    lab.becomes("a wildcard tells them apart, without a new lookup", lambda: list(map(responds, addresses)), [True, False])
+    finds(lab, "`check` has no objection", "ledger", CLEAN)
+
+    lab.undo.callback(scale, 2)
+    scale(0)
+    os.kill(process(caller.item, "bellwether"), signal.SIGKILL)
+    lab.soon("a killed sidecar comes back", lambda: statuses(item := lab.get("Pod", "ledger/books"))["bellwether"]["restartCount"] and is_ready(item))
+    lab.equal("and still tells them apart", list(map(responds, addresses)), [True, False])
+    [moved] = lab.start(pod("ledger/db", f"exec {PROGRAMS}/conda/bin/python3 /shared/checkout.py db", UNMESHED))
+    lab.equal("control: by its bare address, a new pod counts as outside", responds(moved.address), False)
+    lab.becomes("DNS has the new pod", lambda: outcome(lambda: resolve("members")), moved.address)
+    lab.becomes("which the policy then leaves alone", lambda: responds(moved.address))
 
 
 def canary_recipe(lab: MeshLab) -> None:

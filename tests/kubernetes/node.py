@@ -124,6 +124,11 @@ cni = {{ bin_dir = "{CNI_BIN}", conf_dir = "{CNI_CONF}" }}
         kubeconfig kubeconfig lab
         ttl 1
     }}
+    hosts /dev/null {{
+        198.51.100.7 db.staging.example
+        198.51.100.8 db.production.example
+        fallthrough
+    }}
 }}
 """)
 
