@@ -178,7 +178,13 @@ impl CallMetrics {
         if retries > 0 {
             self.retries.fetch_add(retries.into(), Ordering::Relaxed);
         }
-        let Some(failure) = failure else { return };
+        if let Some(failure) = failure {
+            self.count_failure(failure);
+        }
+    }
+
+    /// Counts the failure of a call that has been counted already.
+    pub fn count_failure(&self, failure: CallFailure) {
         let mut failures = self.failures.lock();
         match failures.iter_mut().find(|(known, _)| *known == failure) {
             Some((_, count)) => *count += 1,

@@ -5,6 +5,7 @@ import json
 import queue
 import socket
 import ssl
+import struct
 import threading
 
 from callers import ADMIN, HTTP, get_from, give_address, pair
@@ -185,6 +186,37 @@ def outgoing_calls_have_their_own_series_and_their_own_findings(client: Pod, ser
     client.get((MAIL, 80), host="<b>.example")
     report = client.get(ADMIN, "/api/v1/traffic")[1]
     assert "host-139" not in report and "<b>" not in report
+
+
+def outcomes(pod: Pod, host: str) -> dict[str, int]:
+    """The recent calls to a host, as the sidecar reports them to the controller."""
+    rows = json.loads(pod.get(ADMIN, "/api/v1/traffic")[1])["outbound"]
+    return next((row["activity"]["recent"].get("outcomes", {}) for row in rows if row["service"] == host), {})
+
+
+@scenario
+def a_reset_is_a_failure_only_before_the_first_byte_of_the_server(client: Pod, hosts: Pod) -> None:
+    outside(client, hosts)
+
+    def reset(connection: socket.socket) -> None:
+        connection.recv(4096)
+        if connection.getsockname()[0] == MAIL:
+            connection.sendall(b"!")
+            connection.recv(1)
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+
+    def has_counted() -> bool:
+        for address, name in ((MAIL, "mail.example"), (PAY, "pay.example")):
+            with contextlib.suppress(ConnectionError), client.connect((address, 8443)) as connection:
+                connection.sendall(hello(name))
+                while connection.recv(1):
+                    connection.sendall(b"?")
+        return bool(outcomes(client, "pay.example").get("failed") and outcomes(client, "mail.example").get("requests"))
+
+    for address in (PAY, MAIL):
+        hosts.serve((address, 8443), reset)
+    eventually(has_counted)
+    assert not outcomes(client, "mail.example").get("failed")
 
 
 @scenario

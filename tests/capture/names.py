@@ -7,7 +7,7 @@ import socket
 from pathlib import Path
 
 from callers import ADMIN, give_address
-from egress import MAIL, PAY, TLS, hello, outside, reached, tell_address
+from egress import MAIL, PAY, TLS, hello, outcomes, outside, reached, tell_address
 from mesh import DB, Mesh, Scenario, is_greeted
 from name_server import AAAA, NameServer, look_up, query
 from pods import BINARY, FOLDER, PATIENCE, PROXY_USER, Pod, as_user, eventually, greet, run
@@ -219,3 +219,20 @@ def a_pod_that_only_dns_knows_is_no_outside_host_while_the_cluster_cannot_be_ask
     assert not is_greeted(client, manual)
     mesh.api.forbidden.add("pods")
     assert is_greeted(client, moved) and not is_greeted(client, database)
+
+
+@scenario
+def a_host_that_no_longer_resolves_counts_as_failing(client: Pod, hosts: Pod) -> None:
+    _, server = with_dns(client, hosts)
+    look_up(client, CACHE, "db.pay.example")
+    # The other name has never resolved, and the application does without that.
+    assert is_greeted(client, PAY) and reached(client, MAIL, "never.example") == {MAIL}
+    del server.names["db.pay.example"]
+
+    def has_counted() -> bool:
+        for name in ("never.example", "db.pay.example"):
+            look_up(client, CACHE, name)
+        return bool(outcomes(client, "db.pay.example").get("unreachable"))
+
+    eventually(has_counted)
+    assert not outcomes(client, "never.example").get("failed")

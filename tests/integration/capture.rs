@@ -121,6 +121,7 @@ mod egress {
         a_late_name_is_judged_before_it_is_passed_on,
         an_allowed_host_gets_the_timeout_and_the_breaker_of_its_route,
         outgoing_calls_have_their_own_series_and_their_own_findings,
+        a_reset_is_a_failure_only_before_the_first_byte_of_the_server,
         connections_to_the_application_end_with_their_caller,
     }
 }
@@ -139,6 +140,7 @@ mod names {
         without_the_copies_names_allow_nothing_and_the_sidecar_says_why,
         an_audit_objects_to_the_calls_that_enforcement_denies,
         a_pod_that_only_dns_knows_is_no_outside_host_while_the_cluster_cannot_be_asked,
+        a_host_that_no_longer_resolves_counts_as_failing,
     }
 }
 

@@ -74,7 +74,7 @@ def failed_calls(lab: MeshLab) -> None:
     lab.becomes("control: strict mode refuses the outsider", lambda: outsider.seen_as("app"), RESET)
     with repeating(connect, lambda: outsider.seen_as("app"), lambda: caller.request("app", "/status/404"), lambda: caller.request("app", "/status/403")):
         shows("the application's own 403 and 404 are successes", "app", protocol="http", success_rate=1, refusals_per_second=0)
-        shows("TCP connections are counted", "raw", protocol="tcp", success_rate=1, p50_ms=None)
+        shows("TCP connections are counted", "raw", protocol="tcp", success_rate=None, failures_per_second=0, p50_ms=None)
         lab.becomes("retries are counted", lambda: caller.request("app", f"/flaky?{time.time()}") and shown("app")["retries_per_second"] > 0)
         lab.equal("none of this fails `check`, nor does an unused Service without pods", check("calls"), CLEAN)
 

@@ -7,10 +7,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_admin::{AdminContext, Awaited, Readiness};
+use bellwether_core::Reason;
 use bellwether_core::egress::Policies;
+use bellwether_core::status::Loss;
 use bellwether_net::capture;
 use bellwether_snapshot::Snapshot;
 use bellwether_snapshot::mesh::{Egress, MeshState};
+use bellwether_telemetry::ProcessMetrics;
+use bellwether_telemetry::calls::{CallFailure, CallTarget};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
@@ -73,6 +77,7 @@ async fn tend(state: &MeshState, admin: &AdminContext, mut awaited: Option<Await
     let mut was_blind = false;
     loop {
         sleep(TICK).await;
+        count_failed_lookups(state, &admin.recorder.process());
         let snapshot = admin.cell.load();
         awaited.take_if(|_| !is_blind(state, &snapshot, |egress| &egress.enforced));
         let is_blind = is_blind(state, &snapshot, |egress| &egress.all);
@@ -80,6 +85,22 @@ async fn tend(state: &MeshState, admin: &AdminContext, mut awaited: Option<Await
             tracing::error!("this pod {BLIND}");
         }
         was_blind = is_blind;
+    }
+}
+
+/// An application that cannot resolve a host makes no call that could fail, so its lookups count in their place. A host with an
+/// open connection may still be working, while only a refresh in the background fails.
+fn count_failed_lookups(state: &MeshState, process: &ProcessMetrics) {
+    let mut hosts = process.called_targets();
+    hosts.retain(|(key, metrics)| {
+        matches!(key.target, CallTarget::Outside(_)) && metrics.open_connections() == 0
+    });
+    let is_host = |name: &str| hosts.iter().any(|(key, _)| **key.target.name() == *name);
+    let failed = state.names.take_failed_lookups(is_host);
+    for (key, metrics) in &hosts {
+        for _ in 0..failed.get(&**key.target.name()).copied().unwrap_or(0) {
+            metrics.count_call(Some(CallFailure::Lost(Loss::Ended(Reason::ConnectFailed))), 0);
+        }
     }
 }
 

@@ -48,6 +48,12 @@ pub(super) fn judged_calls(row: &Outbound, recent: &Outcomes) -> (u64, u64) {
     (recent.requests.max(exchanges), unsuccessful)
 }
 
+/// True if the pod fails requests of callers that have no sidecar to report them.
+pub(crate) fn fails_unmeshed_callers(report: &TrafficReport) -> bool {
+    let mut plain = report.inbound.iter().filter(|row| row.peer == "plain");
+    plain.any(|row| row.activity.current().failed > 0)
+}
+
 /// A Service or workload, as the API server describes it.
 #[derive(Default)]
 pub(crate) struct Target {
@@ -69,6 +75,9 @@ pub(crate) struct Backend {
 struct ServedPort<'a> {
     /// By account: its current calls, and the last known ones.
     callers: BTreeMap<&'a str, (Outcomes, Outcomes)>,
+    /// The current calls of those without a sidecar, and the number of the others.
+    unmeshed: Outcomes,
+    meshed_calls: u64,
     serves_somebody: bool,
     is_overloaded: bool,
 }
@@ -80,10 +89,16 @@ impl<'a> ServedPort<'a> {
             let latest = row.activity.latest();
             self.serves_somebody |=
                 row.activity.idle_seconds < SERVED_SECONDS && latest.denied <= latest.requests / 2;
+            let current = row.activity.current();
+            if row.peer == "plain" {
+                self.unmeshed.merge(&current);
+            } else {
+                self.meshed_calls = self.meshed_calls.saturating_add(current.requests);
+            }
             // Refusing a caller without a certificate is what strict mode and policies are for.
             if row.peer != "plain" && latest.denied > 0 {
                 let sums = self.callers.entry(&row.peer).or_default();
-                sums.0.merge(&row.activity.current());
+                sums.0.merge(&current);
                 sums.1.merge(&latest);
             }
         }
@@ -93,6 +108,12 @@ impl<'a> ServedPort<'a> {
         let mut all = Outcomes::default();
         self.callers.values().for_each(|(current, _)| all.merge(current));
         !self.serves_somebody && is_often_rejected(all.denied, all.requests)
+    }
+
+    /// An ingress controller, for example, sends no reports, so only the called pods can tell. Beside meshed callers, whose
+    /// `status` knows better, the others are often just health checks of a load balancer.
+    const fn fails_unmeshed(&self) -> bool {
+        self.meshed_calls == 0 && is_often_rejected(self.unmeshed.failed, self.unmeshed.requests)
     }
 
     /// A caller sees only a 403 or a reset. These count as denied if the called sidecars confirm that they have denied its account.
@@ -152,7 +173,9 @@ impl Rates {
         let share = |(all, part): (f64, f64)| (all > 0.0).then(|| rounded(part / all));
         Figures {
             requests_per_second: rounded(self.requests),
-            success_rate: (self.judged > 0.0).then(|| rounded(1.0 - self.unsuccessful / self.judged)),
+            success_rate: (self.judged > 0.0)
+                .then(|| rounded((1.0 - self.unsuccessful / self.judged).max(0.0))),
+            failures_per_second: rounded(self.unsuccessful),
             p50_ms: quantile(0.5),
             p95_ms: quantile(0.95),
             p99_ms: quantile(0.99),
@@ -215,6 +238,8 @@ impl<'a> ServiceSum<'a> {
             service.trouble = Some(Cause::Refused);
         } else if ports.values().any(|port| port.is_overloaded) {
             service.trouble = Some(Cause::Overloaded);
+        } else if ports.values().any(ServedPort::fails_unmeshed) {
+            service.trouble = Some(Cause::Errors);
         }
         Self {
             service,
@@ -334,6 +359,7 @@ impl Traffic {
         }
         traffic.drop_aliases();
         cause::judge(&mut traffic, &all_evidence);
+        traffic.mark_unreadable();
         traffic.calls.sort_by(|one, other| one.from.cmp(&other.from));
         traffic
     }

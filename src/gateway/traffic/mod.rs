@@ -15,6 +15,7 @@ mod scope;
 #[cfg(test)]
 mod tests;
 mod text;
+mod unreadable;
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ use bellwether_remote::link::traffic::{EgressState, Protocol, StatusProblem};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::history::{EdgeHistory, History, OutsideCall, Recorded};
-pub(crate) use self::merge::{Backend, Sidecar, Target, is_outside_host};
+pub(crate) use self::merge::{Backend, Sidecar, Target, fails_unmeshed_callers, is_outside_host};
 pub(crate) use self::scope::{Past, Source};
 
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -69,8 +70,10 @@ pub(crate) struct Call {
 #[serde(default)]
 pub(crate) struct Figures {
     pub(crate) requests_per_second: f64,
-    /// From 0 to 1, or none without requests.
+    /// From 0 to 1. None without requests, and where the responses cannot be read, unless all calls fail.
     pub(crate) success_rate: Option<f64>,
+    /// Calls that were seen not to succeed. On a TCP port, there may be more.
+    pub(crate) failures_per_second: f64,
     pub(crate) p50_ms: Option<f64>,
     pub(crate) p95_ms: Option<f64>,
     pub(crate) p99_ms: Option<f64>,
@@ -104,6 +107,8 @@ pub(crate) struct Service {
     pub(crate) likely_cause: bool,
     /// The likely causes that explain its trouble, unless it is one itself.
     pub(crate) caused_by: BTreeSet<String>,
+    /// For a likely cause, what it calls without the sidecar being able to read the responses. Any of them may be the real cause.
+    pub(crate) unreadable_dependencies: BTreeSet<String>,
     /// The `NAMESPACE/ACCOUNT` of callers that its policies have often denied lately.
     pub(crate) refused_callers: BTreeSet<String>,
     pub(crate) problems: Vec<Problem>,

@@ -179,6 +179,7 @@ impl Traffic {
         }
         for service in &mut self.services {
             service.caused_by.retain(is_visible);
+            service.unreadable_dependencies.retain(is_visible);
             service.refused_callers.retain(is_visible);
             service.problems.retain(|problem| is_visible(&problem.pod));
         }

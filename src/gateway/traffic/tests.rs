@@ -471,3 +471,41 @@ fn a_database_that_status_cannot_judge_is_blamed_only_when_its_caller_suffers() 
         assert_eq!(mesh.causes(), expected);
     }
 }
+
+#[test]
+fn calls_whose_responses_cannot_be_read_have_no_success_rate_and_are_named_beside_their_caller() {
+    let mut mesh = Mesh::default();
+    mesh.call("w", "a", &failing());
+    mesh.call("a", "b", &hundred(&[], 0));
+    mesh.call_outside("a", "pay.example", &hundred(&["failed"], 1))["protocol"] = "tcp".into();
+    let mut view = mesh.view();
+    let rates = Vec::from_iter(view.services.iter().map(|service| service.figures.success_rate));
+    assert_eq!(rates, [Some(0.0), Some(1.0), None]);
+    assert!(
+        view.findings()[0].ends_with("; also check pay.example, whose responses its sidecar cannot read")
+    );
+
+    mesh.call("a", "c", &hundred(&[], 0))["protocol"] = "tcp".into();
+    view = mesh.view();
+    assert!(view.findings()[0].contains("c/c, pay.example"));
+    view.hide_all_but(&["a".to_owned(), "w".to_owned()].into());
+    assert!(!view.findings()[0].contains("c/c"));
+}
+
+#[test]
+fn a_service_that_only_unmeshed_pods_call_is_judged_by_its_own_counts() {
+    let called_by = |callers: &[(&str, u64)]| {
+        let mut mesh = Mesh::default();
+        for (peer, failed) in callers {
+            let row = json!({ "peer": peer, "port": 8080, "activity": hundred(&["failed"], *failed) });
+            mesh.push("a", "inbound", row);
+        }
+        mesh
+    };
+    assert_eq!(called_by(&[("plain", 4)]).causes(), "");
+    assert_eq!(called_by(&[("plain", 100), ("w/w", 0)]).causes(), "");
+    let mut mesh = called_by(&[("plain", 100)]);
+    assert_eq!(mesh.causes(), "a/a fails with errors");
+    mesh.call("a", "b", &failing());
+    assert_eq!(mesh.causes(), "b/b fails with errors");
+}

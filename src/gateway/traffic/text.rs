@@ -118,6 +118,9 @@ impl Traffic {
                 "{} of {rate:.1} calls per second succeed",
                 percent(share)
             ));
+        } else if service.figures.failures_per_second > 0.0 {
+            let rate = service.figures.failures_per_second;
+            parts.push(format!("at least {rate:.1} calls per second fail"));
         }
         let failing = self
             .calls
@@ -131,6 +134,12 @@ impl Traffic {
             parts.push(format!(
                 "denied service accounts: {}",
                 listed(&service.refused_callers)
+            ));
+        }
+        if !service.unreadable_dependencies.is_empty() {
+            parts.push(format!(
+                "also check {}, whose responses its sidecar cannot read",
+                listed(&service.unreadable_dependencies)
             ));
         }
         parts.join("; ")

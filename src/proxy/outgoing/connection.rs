@@ -38,6 +38,15 @@ pub(crate) enum Screened {
     Bytes(OutgoingConnection),
 }
 
+/// How far a connection has got.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Progress {
+    NotConnected,
+    /// The server has not sent a byte.
+    Unanswered,
+    Answered,
+}
+
 #[derive(Debug)]
 pub(crate) struct OutgoingConnection {
     call: DirectCall,
@@ -236,17 +245,23 @@ impl OutgoingConnection {
     }
 
     /// Counts a connection that has ended, unless it has been counted while it was open.
-    pub(crate) fn finish(&self, worker: &Worker, reason: Option<Reason>, has_connected: bool) {
-        let failure = reason.and_then(|reason| match reason {
-            Reason::Denied => Some(CallFailure::Denied),
-            // A reset after the connection was opened may be intended.
-            _ => (!has_connected && is_failure(reason)).then_some(CallFailure::Lost(Loss::Ended(reason))),
+    pub(crate) fn finish(&self, worker: &Worker, reason: Option<Reason>, progress: Progress) {
+        let failure = reason.and_then(|reason| match (reason, progress) {
+            (Reason::Denied, _) => Some(CallFailure::Denied),
+            (_, Progress::NotConnected) if is_failure(reason) => Some(CallFailure::Lost(Loss::Ended(reason))),
+            _ => None,
         });
         if failure == Some(CallFailure::Denied) {
             // The end of an open connection is a denial of its own, or nobody would learn why it was reset.
             self.is_counted.set(false);
         }
-        self.count(worker, failure);
+        let metrics = self.count(worker, failure);
+        // A later reset may be intended, and so may one by a server that never responds, such as a collector of logs.
+        let expects_response = || self.opening.borrow().name().is_some() || metrics.waits().responded > 0;
+        let is_unanswered = reason == Some(Reason::UpstreamReset) && progress == Progress::Unanswered;
+        if is_unanswered && self.call.is_outside && expects_response() {
+            metrics.count_failure(CallFailure::Lost(Loss::Ended(Reason::UpstreamReset)));
+        }
     }
 
     fn count(&self, worker: &Worker, failure: Option<CallFailure>) -> &Arc<CallMetrics> {

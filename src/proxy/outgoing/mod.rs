@@ -6,6 +6,7 @@ mod connection;
 mod lookups;
 mod opening;
 mod requests;
+mod tickets;
 mod waits;
 
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use bellwether_core::status::EgressNote;
 use bellwether_snapshot::mesh::{Clearance, DirectCall, Egress, Mesh};
 use bellwether_telemetry::calls::CallMetrics;
 
-pub(crate) use self::connection::{OutgoingConnection, Screened, screen};
+pub(crate) use self::connection::{OutgoingConnection, Progress, Screened, screen};
 pub(crate) use self::lookups::Lookups;
 pub(crate) use self::requests::{OutgoingRequests, ViewOfHost, serve};
 pub(crate) use self::waits::Waits;

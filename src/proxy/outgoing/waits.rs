@@ -12,9 +12,7 @@ use bellwether_core::blame::FIRST_LOOK;
 use bellwether_telemetry::calls::{CallMetrics, WaitEnd};
 
 use super::opening::Opening;
-
-/// The first bytes of a TLS handshake.
-const TLS_HELLO: [u8; 2] = [0x16, 3];
+use super::tickets::{TLS_HELLO, TicketWatch};
 
 /// The waits of one connection.
 #[derive(Debug)]
@@ -24,6 +22,8 @@ pub(crate) struct Waits {
     /// Until this is set, `wait` is not counted in `metrics`.
     expects_responses: bool,
     wait: Option<Wait>,
+    /// Set on a TLS connection until its first response.
+    tickets: Option<Box<TicketWatch>>,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -43,6 +43,7 @@ impl Waits {
             metrics,
             has_carried: false,
             wait: None,
+            tickets: None,
         };
         if waits.metrics.server_speaks_first() {
             waits.begin(now);
@@ -72,13 +73,30 @@ impl Waits {
             self.expects_responses =
                 bytes.starts_with(&TLS_HELLO) || matches!(Opening::of(bytes), Opening::Http(_));
         }
+        if !self.has_carried && bytes.starts_with(&TLS_HELLO) {
+            self.tickets = Some(Box::default());
+        }
+        if let Some(tickets) = &mut self.tickets {
+            tickets.client_sent(bytes);
+        }
         self.note_bytes(false);
         self.begin(now);
     }
 
     /// The clock is read only for the first bytes of a response.
-    pub(crate) fn server_sent(&mut self, now: impl FnOnce() -> Moment) {
+    pub(crate) fn server_sent(&mut self, bytes: &[u8], now: impl FnOnce() -> Moment) {
         self.note_bytes(true);
+        if let Some(tickets) = &mut self.tickets {
+            tickets.server_sent(bytes);
+            if tickets.is_unanswered() {
+                // If the first ticket came alone, it has been taken for the response.
+                if self.wait.is_none() {
+                    self.begin(now());
+                }
+                return;
+            }
+        }
+        self.tickets.take_if(|tickets| tickets.is_over());
         let was_expected = std::mem::replace(&mut self.expects_responses, true);
         if let Some(wait) = self.wait.take() {
             if !was_expected {
@@ -111,10 +129,11 @@ mod tests {
     use bellwether_telemetry::calls::{CallKey, CallTarget};
     use bellwether_telemetry::{Recorder, RecorderSettings};
 
+    use super::super::tickets::tests::record;
     use super::*;
 
-    /// Plays connections in which `c` is the client's message, `h` its TLS hello, `s` the server's, `x` the client's close,
-    /// and `.` a second. Returns the number of responses that were quick, slow and given up.
+    /// Plays connections in which `c` is the client's message, `h` its TLS hello, `e` an encrypted record, `s` the server's
+    /// message, `t` a ticket, `x` the client's close, and `.` a second. Returns the number of responses that were quick, slow and given up.
     fn play(connections: &[&str]) -> [u64; 3] {
         let key = CallKey {
             target: CallTarget::Service("shop/db".into()),
@@ -128,8 +147,10 @@ mod tests {
             for event in events.chars() {
                 match event {
                     'c' => waits.client_sent(b"?", now),
-                    'h' => waits.client_sent(&TLS_HELLO, now),
-                    's' => waits.server_sent(|| now),
+                    'h' => waits.client_sent(&record(22, 300), now),
+                    'e' => waits.client_sent(&record(23, 60), now),
+                    's' => waits.server_sent(&record(23, 90), || now),
+                    't' => waits.server_sent(&record(23, 250), || now),
                     'x' => waits.client_finished(now),
                     _ => now = now.plus(Duration::from_secs(1)),
                 }
@@ -164,6 +185,23 @@ mod tests {
         assert_eq!(play(&["cx..s"]), [0, 1, 0], "it closes its half, and waits");
         assert_eq!(play(&["..x"]), [0, 0, 0], "it never asked");
         assert_eq!(play(&["sx", "..x"]), [0, 0, 1], "the greeting is missing");
+    }
+
+    #[test]
+    fn session_tickets_are_no_response() {
+        assert_eq!(play(&["hseett..x"])[2], 1);
+        assert_eq!(
+            play(&["hsetet..x"])[2],
+            1,
+            "the request comes between the tickets"
+        );
+        assert_eq!(play(&["hseetts..x"])[2], 0);
+        assert_eq!(play(&["hsees..x"])[2], 0, "a server without tickets");
+        assert_eq!(
+            play(&["hsett..x"])[2],
+            0,
+            "a connection that a pool has opened in advance"
+        );
     }
 
     #[test]

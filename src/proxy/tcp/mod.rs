@@ -37,7 +37,7 @@ use bytes::Bytes;
 use crate::admission::{Admission, check_overload, while_placed};
 use crate::callers;
 use crate::leader::tie::{Tie, while_tied};
-use crate::outgoing::{Lookups, OutgoingConnection};
+use crate::outgoing::{Lookups, OutgoingConnection, Progress};
 use crate::request::permit::{ConnectionPermit, RouteRefusal, Withdrawal};
 use crate::timeline::{LazyTimeline, PickFacts, noting_wait};
 use crate::worker::Worker;
@@ -152,7 +152,12 @@ pub(crate) async fn serve_as(
     };
     cx.reason = ended.err();
     if let Some(outgoing) = &cx.outgoing {
-        outgoing.finish(&cx.worker, cx.reason, cx.connect.is_some());
+        let progress = match (cx.connect, cx.carried.get().down) {
+            (None, _) => Progress::NotConnected,
+            (Some(_), 0) => Progress::Unanswered,
+            (Some(_), 1..) => Progress::Answered,
+        };
+        outgoing.finish(&cx.worker, cx.reason, progress);
         if let Err(why) = outgoing.clearance() {
             cx.cause = Some((*why).into());
         }

@@ -145,7 +145,7 @@ impl TunnelObserver for ConnectionObserver<'_> {
         }
         let wheel = &self.worker.tools.wheel;
         if let Some(waits) = self.waits(&[]) {
-            waits.server_sent(|| wheel.now());
+            waits.server_sent(bytes, || wheel.now());
         }
         if self.tie.is_some() {
             self.answered = Some(self.worker.tools.wheel.recent());

@@ -170,6 +170,7 @@ impl Readings {
     pub(super) fn new_calls_from(&mut self, caller: &CallerCount) -> Counts {
         let mut now = Counts::default();
         now.outcomes.denied = caller.denied;
+        now.outcomes.failed = caller.failed_requests.saturating_sub(caller.denied);
         now.outcomes.requests = match caller.requests {
             0 => caller.connections,
             requests => requests + caller.failed_connections,

@@ -10,7 +10,7 @@ use serde::Deserialize;
 
 use super::reports::Survey;
 use super::{Mesh, View, now};
-use crate::traffic::{Backend, Kind, Sidecar, Target, Traffic, is_outside_host};
+use crate::traffic::{Backend, Kind, Sidecar, Target, Traffic, fails_unmeshed_callers, is_outside_host};
 
 /// The label of the pods that the controller makes for a Gateway.
 const GATEWAY_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
@@ -155,7 +155,9 @@ fn full_workload(pod: &Pod) -> String {
 }
 
 fn turns_callers_away(report: &TrafficReport) -> bool {
-    !report.overloaded_ports.is_empty() || report.inbound.iter().any(|row| row.activity.current().denied > 0)
+    !report.overloaded_ports.is_empty()
+        || fails_unmeshed_callers(report)
+        || report.inbound.iter().any(|row| row.activity.current().denied > 0)
 }
 
 impl View {

@@ -181,7 +181,7 @@ function showHead() {
   if (!view) return;
   const isLive = verdict !== 'lost';
   const { services, calls } = view.traffic;
-  const totals = { Services: services.length, 'in trouble': services.filter(each => each.trouble).length, 'calls a second': short(total(calls.filter(call => !call.via))) };
+  const totals = { Services: services.filter(each => each.kind !== 'outside').length, 'in trouble': services.filter(each => each.trouble).length, 'calls a second': short(total(calls.filter(call => !call.via))) };
   fill('scope', view.namespace ? `namespace ${view.namespace}` : 'all namespaces');
   fill('clock', isLive ? `live, ${clock(view.time)}` : 'not live');
   fill('totals', isLive && Object.entries(totals).map(([name, value]) => h('div', null, h('dt', null, name), h('dd', null, value))));
@@ -207,20 +207,26 @@ function serviceRow(service) {
     h('div', { class: 'facts' },
       service.summary !== '' && h('p', null, `This ${NOUN[service.kind] ?? NOUN.service} ${service.summary}.`),
       list('Likely cause', service.caused_by.map(link)),
+      list('Its sidecar cannot read the responses of these, so check them too', service.unreadable_dependencies ?? []),
       list('Refused service accounts', service.refused_callers),
       h('small', null, service.kind !== 'outside' && `${counted(service.ready_pods, 'ready pod')} · `, figures(service))));
 }
 
+/** Messages put commands and settings between backticks. */
+const withCode = (text = '') => text.split('`').map((part, index) => index % 2 ? h('code', null, part) : part);
+
 function problemRow(problem) {
   const state = SIGN.has(problem.state) ? problem.state : 'later';
-  const cell = (name, title) => h('div', { class: name, 'data-q': title }, h('p', null, problem[name]));
+  const cell = (name, title) => h('div', { class: name, 'data-q': title }, h('p', null, withCode(problem[name])));
   return h('div', { class: `row ${state}` },
     h('div', { class: 'what' }, h('b', null, problem.title), h('span', { class: 'state' }, `${SIGN.get(state)} ${problem.effect}`),
       h('small', null, `reported by pod ${problem.pod}`)),
     cell('why', 'Why'), cell('does', 'What the sidecar does'), cell('you', 'What you can do'));
 }
 
-const figures = of => `${rate(pace(of))} · success ${success(of.success_rate)} · p99 ${took(of.p99_ms)}`;
+// Where the responses cannot be read, only some failures are known.
+const outcome = of => of.success_rate == null && of.failures_per_second ? `at least ${rate(of.failures_per_second)} fail` : `success ${success(of.success_rate)}`;
+const figures = of => `${rate(pace(of))} · ${outcome(of)} · p99 ${took(of.p99_ms)}`;
 
 // The drawing.
 

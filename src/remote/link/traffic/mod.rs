@@ -127,7 +127,7 @@ pub enum EgressState {
     WouldBeDenied,
 }
 
-/// The calls of one caller to one port of the pod. Only `requests` and `denied` are counted.
+/// The calls of one caller to one port of the pod. Only `requests`, `denied` and `failed` are counted.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Inbound {
