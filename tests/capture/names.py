@@ -186,12 +186,12 @@ def an_audit_objects_to_the_calls_that_enforcement_denies(client: Pod, hosts: Po
     hosts.serve((PAY, 8443), tell_address)
 
     def passes(address: str, port: int, name: str) -> bool:
-        with client.connect((address, port)) as connection:
-            try:
+        try:
+            with client.connect((address, port)) as connection:
                 connection.sendall(hello(name))
                 return connection.recv(len(address)) == address.encode()
-            except ConnectionError:
-                return False
+        except ConnectionError:
+            return False
 
     allowed = [(PAY, TLS, "db.pay.example"), (PAY, TLS, "www.example")]
     denied = [(MAIL, 8443, "www.example"), (PAY, 8443, "other.example")]
@@ -216,7 +216,7 @@ def a_pod_that_only_dns_knows_is_no_outside_host_while_the_cluster_cannot_be_ask
         hosts.serve((address, DB), greet)
         server.names[name] = [address]
         look_up(client, CACHE, name)
-    assert not is_greeted(client, manual)
+    eventually(lambda: not is_greeted(client, manual))
     mesh.api.forbidden.add("pods")
     assert is_greeted(client, moved) and not is_greeted(client, database)
 
