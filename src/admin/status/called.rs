@@ -45,7 +45,7 @@ impl CalledWatches {
             let counts = metrics.sample();
             let is_present = |note: &EgressNote| match note {
                 EgressNote::Denied(_) => counts.rejected > 0,
-                EgressNote::WouldBeDenied(_) => counts.requests > 0,
+                EgressNote::WouldBeDenied(_) => counts.requests > 0 || metrics.open_connections() > 0,
             };
             let facts = CalledFacts {
                 calls: RouteFacts {
