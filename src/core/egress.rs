@@ -136,6 +136,9 @@ pub struct Policy {
 pub struct ReceivedName {
     /// A result of [`host_name`].
     pub name: Box<str>,
+    /// A local name that the application has used for it: one that the search path completes, or that of a Service of the type
+    /// `ExternalName`. A call that shows this alias shows the name. Other CNAMEs are no aliases, because anyone can point one at a CDN.
+    pub alias: Option<Box<str>>,
     /// The name server, if the application has chosen it instead of the pod's own. An attacker's server would give any address an
     /// allowed name, so such a name counts only for `deny`, unless a policy vouches for that server.
     pub foreign_server: Option<IpAddr>,
@@ -215,8 +218,18 @@ impl Policies {
     pub fn judge<'a>(&'a self, call: Call<'a>) -> Result<(), Denial<'a>> {
         let port = call.address.port();
         let has_address = |host: &HostPattern| host.has_address(call.address.ip());
-        let has_shown = |host: &HostPattern| call.shown.is_some_and(|shown| host.has_name(shown));
-        let is_shown = |received: &ReceivedName| call.shown == Some(&*received.name);
+        let is_shown = |received: &ReceivedName| {
+            call.shown
+                .is_some_and(|shown| shown == &*received.name || Some(shown) == received.alias.as_deref())
+        };
+        let has_shown = |host: &HostPattern| {
+            let mut meant = call
+                .received
+                .iter()
+                .filter(|each| is_shown(each) && self.trusts(each));
+            call.shown.is_some_and(|shown| host.has_name(shown))
+                || meant.any(|each| host.has_name(&each.name))
+        };
         let has_chosen = call
             .received
             .iter()
@@ -342,15 +355,19 @@ mod tests {
         }
     }
 
-    /// An address, its names, the shown name and the verdict. `NAME@SERVER` is a name from a foreign server.
+    /// An address, its names, the shown name and the verdict. `NAME@SERVER` is a name from a foreign server, and `NAME=ALIAS` has an alias.
     type Row<'a> = (&'a str, &'a str, Option<&'a str>, Result<(), Denial<'a>>);
 
     fn check(policies: &Policies, rows: &[Row<'_>]) {
         for &(address, names, shown, expected) in rows {
             let received = Vec::from_iter(names.split_whitespace().map(|word| {
                 let (name, server) = word.split_once('@').unwrap_or((word, ""));
+                let (name, alias) = name
+                    .split_once('=')
+                    .map_or((name, None), |(name, alias)| (name, Some(alias.into())));
                 ReceivedName {
                     name: name.into(),
+                    alias,
                     foreign_server: server.parse().ok(),
                 }
             }));
@@ -378,6 +395,23 @@ mod tests {
             policy("b", Some(vec![blocks, servers]), Vec::new()),
             policy("c", None, vec![rule("bad.ok.test *.prod.test 192.0.2.9", &[])]),
         ])
+    }
+
+    #[test]
+    fn a_call_that_shows_a_local_alias_is_judged_by_the_name_behind_it() {
+        let rows = [
+            (HTTPS, "pay pay.ok.test=pay", Some("pay"), Ok(())),
+            (HTTPS, "pay pay.ok.test", Some("pay"), UNLISTED),
+            (HTTPS, "pay pay.ok.test=pay@203.0.113.53", Some("pay"), UNLISTED),
+            ("192.0.2.1:443", "db db.prod.test=db", Some("db"), listed(None)),
+            (
+                "192.0.2.1:443",
+                "db.prod.test=db a.ok.test",
+                Some("a.ok.test"),
+                Ok(()),
+            ),
+        ];
+        check(&shop(), &rows);
     }
 
     #[test]

@@ -66,6 +66,10 @@ def an_address_has_the_names_under_which_the_pod_received_it(client: Pod, hosts:
     # The search path has completed this name.
     enforce(mesh, client, "allow: [db]")
     assert is_greeted(client, PAY) and not is_greeted(client, MAIL)
+    # Local names stand for the host behind them.
+    for policy, expected in (("allow", {MAIL}), ("deny", {"denied"})):
+        enforce(mesh, client, f"{policy}: [mail.example]")
+        assert reached(client, MAIL, "smtp.shop.svc.cluster.local") == expected
 
 
 @scenario

@@ -44,6 +44,7 @@ fn permitted(policies: &[Value], pod: &Pod) -> String {
         listener.egress.as_ref().is_none_or(|egress| {
             let name = format!("{host}.example");
             let received = [ReceivedName {
+                alias: None,
                 name: name.as_str().into(),
                 foreign_server: None,
             }];

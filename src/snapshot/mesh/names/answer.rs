@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use bellwether_core::egress::host_name;
-use hickory_proto::op::{Header, MessageType, Query, ResponseCode};
+use hickory_proto::op::{Header, Message, MessageType, Query, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinDecodable as _, BinDecoder};
 
@@ -24,9 +24,38 @@ pub(super) struct Answer {
 }
 
 impl Answer {
+    /// The names in a message that have addresses.
+    pub(super) fn all_in(message: &[u8]) -> Vec<Self> {
+        let of_question = Self::read(message).map(|answer| vec![answer]);
+        of_question
+            .or_else(|| Self::of_service(message))
+            .unwrap_or_default()
+    }
+
+    /// The addresses that come along with SRV records, and that `HAProxy` uses without another query. Only those in the service's own
+    /// domain count.
+    fn of_service(message: &[u8]) -> Option<Vec<Self>> {
+        let (_, question) = read_head(&mut BinDecoder::new(message))?;
+        // The name is `_service._protocol.DOMAIN`. Without the underscores, the owner of `a.attacker.com` would speak for `com`.
+        let is_service = question.name.iter().take(2).all(|label| label.starts_with(b"_"));
+        let domain = question.name.base_name().base_name();
+        if question.query_type != RecordType::SRV || !is_service || domain.is_root() {
+            return None;
+        }
+        let records = Message::from_vec(message).ok()?.additionals;
+        let in_domain = records.iter().filter(|record| domain.zone_of(&record.name));
+        let answers = in_domain.filter_map(|record| {
+            Some(Self {
+                addresses: vec![record.data.ip_addr()?.to_canonical()],
+                names: vec![text(&record.name)?],
+            })
+        });
+        Some(answers.collect())
+    }
+
     /// None for a message without an address. The records before a damaged one count, because a truncated answer may end
     /// anywhere, and musl uses it all the same.
-    pub(super) fn read(message: &[u8]) -> Option<Self> {
+    fn read(message: &[u8]) -> Option<Self> {
         let mut decoder = BinDecoder::new(message);
         let (header, question) = read_head(&mut decoder)?;
         if header.metadata.response_code != ResponseCode::NoError {
@@ -102,7 +131,7 @@ impl AnswerStream {
 #[cfg(test)]
 mod tests {
     use bellwether_core::Prng;
-    use hickory_proto::op::{Message, OpCode};
+    use hickory_proto::op::OpCode;
     use hickory_proto::rr::rdata::CNAME;
 
     use super::*;
@@ -147,6 +176,22 @@ mod tests {
         let circle = message("a.test", &[("a.test", "b.test"), ("b.test", "a.test")]);
         for message in [unrelated, circle] {
             assert_eq!(read(&message.to_vec().unwrap()), "");
+        }
+    }
+
+    #[test]
+    fn the_addresses_beside_a_service_count_only_within_its_domain() {
+        let records = [("a.shop.test", "192.0.2.1"), ("allowed.test", "203.0.113.1")];
+        for (question, expected) in [
+            ("_api._tcp.shop.test", &["a.shop.test"][..]),
+            ("a.shop.test", &[]),
+        ] {
+            let mut message = message(question, &records);
+            message.queries[0].query_type = RecordType::SRV;
+            message.additionals = std::mem::take(&mut message.answers);
+            let answers = Answer::all_in(&message.to_vec().unwrap());
+            let names = Vec::from_iter(answers.iter().map(|answer| &*answer.names[0]));
+            assert_eq!(names, expected);
         }
     }
 

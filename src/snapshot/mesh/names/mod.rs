@@ -107,7 +107,7 @@ impl PodNames {
         stream.push(bytes, |message| {
             let mut state = self.0.lock();
             state.catch_up();
-            let new = state.take_answer(server.to_canonical(), Answer::read(message));
+            let new = state.take_answers(server.to_canonical(), Answer::all_in(message));
             state.save(&new);
         });
     }
@@ -157,17 +157,20 @@ impl PodNames {
             label: written.first().map(|name| Arc::from(&**name)),
             ..AddressNames::default()
         };
-        written.iter().for_each(|name| names.add(name, None));
+        written.iter().for_each(|name| names.add(name, None, None));
         for (lookup, foreign_server) in lookups.iter().zip(foreign) {
             let chain = lookup.names.iter().map(|name| &**name);
-            let short = chain
+            let short = || (chain.clone().take(1)).flat_map(|question| resolver.short_forms(question));
+            (chain.clone().chain(short())).for_each(|name| names.add(name, None, foreign_server));
+            // From the question to the first name outside the cluster, all stand for the same host.
+            let services = chain
                 .clone()
-                .take(1)
-                .flat_map(|question| resolver.short_forms(question));
-            chain
-                .clone()
-                .chain(short)
-                .for_each(|name| names.add(name, foreign_server));
+                .take_while(|name| resolver.service_named(name).is_some());
+            for meant in chain.clone().take(services.clone().count() + 1) {
+                for alias in short().chain(services.clone()).filter(|alias| *alias != meant) {
+                    names.add(meant, Some(alias), foreign_server);
+                }
+            }
             if names.label.is_none() && foreign_server.is_none() {
                 // A Service of the type ExternalName is a CNAME, and policies name the host behind it.
                 let outside = chain.clone().find(|name| resolver.service_named(name).is_none());
@@ -196,11 +199,14 @@ impl PodNames {
 }
 
 impl AddressNames {
-    pub(super) fn add(&mut self, name: &str, foreign_server: Option<IpAddr>) {
-        let is_same = |known: &ReceivedName| *known.name == *name && known.foreign_server == foreign_server;
+    pub(super) fn add(&mut self, name: &str, alias: Option<&str>, foreign_server: Option<IpAddr>) {
+        let is_same = |known: &ReceivedName| {
+            *known.name == *name && known.alias.as_deref() == alias && known.foreign_server == foreign_server
+        };
         if !self.received.iter().any(is_same) {
             self.received.push(ReceivedName {
                 name: name.into(),
+                alias: alias.map(Box::from),
                 foreign_server,
             });
         }
@@ -228,8 +234,8 @@ impl State {
                     break;
                 };
                 if from.port() == DNS_PORT {
-                    let answer = Answer::read(&self.buffer[..length]);
-                    new.extend(self.take_answer(from.ip(), answer));
+                    let answers = Answer::all_in(&self.buffer[..length]);
+                    new.extend(self.take_answers(from.ip(), answers));
                 }
             }
         }
@@ -237,16 +243,15 @@ impl State {
     }
 
     /// Returns the entries that are new.
-    fn take_answer(&mut self, server: IpAddr, answer: Option<Answer>) -> Vec<Entry> {
-        let Some(Answer { names, addresses }) = answer else {
-            return Vec::new();
-        };
+    fn take_answers(&mut self, server: IpAddr, answers: Vec<Answer>) -> Vec<Entry> {
         let other_server = (!self.resolver.servers.contains(&server)).then_some(server);
-        let lookup = Arc::new(Lookup { names, other_server });
-        let entries = addresses.into_iter().map(|address| Entry {
-            address,
-            lookup: Arc::clone(&lookup),
-            usage: Usage::Received,
+        let entries = answers.into_iter().flat_map(|Answer { names, addresses }| {
+            let lookup = Arc::new(Lookup { names, other_server });
+            addresses.into_iter().map(move |address| Entry {
+                address,
+                lookup: Arc::clone(&lookup),
+                usage: Usage::Received,
+            })
         });
         let now = Instant::now();
         entries
