@@ -50,6 +50,7 @@ groups:
       # - The first list has the kinds that are planned, or that can last without harm. BellwetherProblemLasts covers the latter.
       # - `status` also reports a cluster that is down while nothing is sent to it, as at night or behind a route in maintenance. A request
       #   that the proxy rejects has no attempt either, but its reason is then the kind of the problem, such as `no_leader`.
+      # - Streams and WebSockets can stay open at a cluster that is down, and are no sign that anything is sent to it.
       # - A fallback page is also what a route in maintenance serves.
       - record: bellwether:problems:noticed
         expr: |
@@ -65,8 +66,14 @@ groups:
                   or bellwether_leader_waiting_requests > 0
                 ), "subject", "$1", "cluster", "(.+)")
               unless on (job, instance, kind) label_replace(
-                irate(bellwether_request_rejections_total[3m]) > 0 unless on (job, instance, route) bellwether:maintenance,
+                irate(bellwether_request_rejections_total[3m]) > 0 unless on (job, instance, route) bellwether:maintenance
+                or irate(bellwether_tcp_connections_total[3m]) > 0,
                 "kind", "$1", "reason", "(.+)")
+            )
+            unless (
+              bellwether_problems{kind="down"} and on (job, instance, subject) label_replace(
+                bellwether_upstream_in_flight > 0 unless on (job, instance, cluster) irate(bellwether_upstream_attempts_total[3m]) > 0,
+                "subject", "$1", "cluster", "(.+)")
             )
             unless (
               bellwether_problems{kind="fallback_page"} unless on (job, instance)

@@ -490,3 +490,12 @@ async fn a_login_service_that_fails_is_blamed_instead_of_the_application() {
     let proxy = proxy(&config(route, (&main, NO_CHECK), (&login, NO_CHECK))).await;
     is_blamed_alone(&proxy, "second").await;
 }
+
+#[tokio::test]
+async fn a_login_service_that_nobody_needs_is_not_blamed() {
+    let (main, login) = (Site::new("main", SICK), Site::new("second", DOWN));
+    let route = "cluster: main, allow: [{ client_ip: 127.0.0.0/8 }, { forward_auth: { cluster: second, path: /verify } }]";
+    let proxy = proxy(&config(route, (&main, NO_CHECK), (&login, CHECK))).await;
+    check_becomes(&proxy, "second", false).await;
+    is_blamed_alone(&proxy, "main").await;
+}

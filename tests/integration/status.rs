@@ -253,6 +253,24 @@ async fn a_failover_keeps_the_count_of_the_writes_that_waited_or_were_given_up()
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_failover_counts_a_write_whose_client_gave_up_on_the_former_leader() {
+    let members = three();
+    let [a, b, _] = &members;
+    a.leads(1);
+    let proxy = proxy(&group::config(&members, "", "")).await;
+    leader_is(&proxy, a).await;
+    next_judgement(&proxy).await;
+    a.set(|act| act.writes = Writes::Dawdles);
+    let running = write_later(&proxy, "x");
+    eventually("the leader has the write", || !a.written().is_empty()).await;
+    a.follows();
+    group::phase_is(&proxy, "no_leader").await;
+    running.abort();
+    b.leads(2);
+    failovers_cost(&proxy, 0, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_failover_counts_refused_writes_and_those_that_the_former_leader_had() {
     let members = three();
     let [a, b, _] = &members;

@@ -36,7 +36,9 @@ pub(super) fn gather(
         if counts.rejected > 0 && !is_own {
             facts.notices.push(rejected_by(route, counts));
         }
-        let is_in_use = counts.requests > 0 || !uncalled.contains(&*route.name);
+        // Clients may all be admitted in another way, such as by their address.
+        let is_login = (route.edge.as_ref()).is_some_and(|rules| rules.is_to_login_service);
+        let is_in_use = counts.requests > 0 || !(is_login || uncalled.contains(&*route.name));
         let is_diverted = add_usage(snapshot, route, counts, is_in_use, usage);
         let culprit = route.state.culprits.sample();
         let mut open = None;

@@ -78,6 +78,8 @@ pub(crate) struct GroupRequest {
     pub(crate) may_return_value: bool,
     /// The present response is either a refusal or such a value.
     pub(crate) is_ambiguous: bool,
+    /// An attempt has begun, and has neither a response nor a failure yet.
+    pub(crate) awaits_response: bool,
 }
 
 impl GroupRequest {
@@ -184,6 +186,7 @@ impl GroupRequest {
             is_short,
             may_return_value,
             is_ambiguous: false,
+            awaits_response: false,
         });
         if operation == Operation::Read
             && wanted.is_session()
@@ -303,6 +306,7 @@ impl GroupRequest {
 
     /// Notes that an attempt begins, which counts for the session unless it turns out not to be executed.
     pub(crate) fn begin_attempt(&mut self, wheel: &Wheel) {
+        self.awaits_response = true;
         if self.session.is_some() {
             self.unnoted = self
                 .executing_leader()
@@ -350,6 +354,9 @@ impl Drop for GroupRequest {
     fn drop(&mut self) {
         // A client that leaves during its write may come back to look for it.
         self.pin_unnoted();
+        if self.awaits_response {
+            self.placement.count_failed_attempt();
+        }
         self.placement.finish();
     }
 }

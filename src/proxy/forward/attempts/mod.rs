@@ -133,6 +133,9 @@ pub(crate) async fn attempts(
             index = answered;
             result
         };
+        if let Some(group_request) = &mut forwarding.group_request {
+            group_request.awaits_response = false;
+        }
         if let Err(failed) = &result {
             cx.note_no_response(failed.ending);
         }
