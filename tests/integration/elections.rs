@@ -161,6 +161,20 @@ impl Beliefs {
         self.0.lock().last().map(|belief| belief.service)
     }
 
+    /// Waits until the leader has heard that it leads, and returns its index. If it were stopped before that, no change would be recorded.
+    pub(crate) async fn informed(&self, services: &[Service], proxy: &Proxy) -> usize {
+        let waiting = async {
+            loop {
+                let leads = leader(proxy).await;
+                match self.latest() {
+                    Some(place) if services[place].address() == leads => return place,
+                    _ => sleep(Duration::from_millis(20)).await,
+                }
+            }
+        };
+        soon("the leader hears that it leads", waiting).await
+    }
+
     async fn follow(
         &self,
         service: usize,
@@ -240,17 +254,8 @@ async fn survives(registry: &str, signal: impl Fn(Signal)) {
     let beliefs = Beliefs::begin(&services, &proxies);
     let longer = Duration::from_millis(2700);
     for round in 0..2 {
-        // The registry's pause causes an election. If its winner were stopped before it heard of that, no change would be recorded.
-        let informed = async {
-            loop {
-                let leads = leader(&proxies[0]).await;
-                match beliefs.latest() {
-                    Some(place) if services[place].address() == leads => return (place, leads),
-                    _ => sleep(Duration::from_millis(20)).await,
-                }
-            }
-        };
-        let (place, leads) = soon("the leader hears that it leads", informed).await;
+        let place = beliefs.informed(&services, &proxies[0]).await;
+        let leads = services[place].address();
         services[place].is_stopped.send_replace(true);
 
         eventually_async("another one leads", || async {

@@ -206,14 +206,15 @@ async fn applications_never_lead_at_the_same_time_while_voters_fail() {
     let mut proxies = Vec::from(site.voters().await);
     proxies.push(proxy(&site.config(None, FIRST)).await);
     let beliefs = Beliefs::begin(&site.services, &proxies);
-    eventually("a service has heard that it leads", || !beliefs.is_empty()).await;
     for signal in [Signal::STOP, Signal::KILL] {
         let leads = healthy(&proxies[3]).await;
+        beliefs.informed(&site.services, &proxies[3]).await;
         proxies[leads].signal(signal);
         fails_over(&site, &proxies[3]).await;
         proxies[leads].signal(Signal::CONT);
     }
-    eventually("a successor has heard that it leads", || beliefs.judge() >= 1).await;
+    beliefs.informed(&site.services, &proxies[3]).await;
+    assert!(beliefs.judge() >= 2, "each leader that stopped had a successor");
 }
 
 #[tokio::test(flavor = "multi_thread")]
