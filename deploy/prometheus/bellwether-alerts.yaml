@@ -125,12 +125,17 @@ groups:
           summary: "Route {{ $labels.route }} fails {{ $value | humanizePercentage }} of its requests"
           description: At this rate the error budget of a month is gone in two days. Look at the reasons in the access log and at bellwether_upstream_failures_total.
       # While another replica responds, users may well be served by it, and the alert of the same name below is a ticket.
+      # A proxy that has closed its listeners serves no new client either, although a stream can keep it running for a minute. A pod is
+      # left out, because that is also how a workload is scaled to zero.
       - alert: BellwetherProxyDown
-        expr: bellwether:unreachable unless on (job, namespace, workload) bellwether_build_info
+        expr: |
+          (bellwether:unreachable or 0 * up and on (job, instance) bellwether_problems{kind="stopping",severity="rejecting",pod=""})
+          unless on (job, namespace, workload)
+            (bellwether_build_info unless on (job, instance) bellwether_problems{kind="stopping",severity="rejecting",pod=""})
         for: 45s
         labels: { severity: page }
         annotations:
-          summary: "Prometheus cannot reach the proxy {{ or $labels.pod $labels.instance }}, or any replica of it"
+          summary: "The proxy {{ or $labels.pod $labels.instance }} is stopped or unreachable, and so is any replica of it"
           description: Check its process, its machine and the network. If you retired the proxy, remove it from the scrape targets.
 
   # A ticket can wait for the morning. If one of these faults reaches users, the rules above page as well.

@@ -46,6 +46,8 @@ pub struct ClusterState {
     awaiting_return: AtomicU32,
     /// Number of requests that have been waiting for some time for another one's response, to share it through the cache.
     awaiting_fetch: AtomicU32,
+    /// Number of requests with which the cache refreshes a response that its clients are served meanwhile.
+    refreshing: AtomicU32,
     /// Whether the service responds on TCP connections.
     pub dialogue: super::dialogue::Dialogue,
     /// True if the breaker of any endpoint may refuse.
@@ -64,6 +66,21 @@ pub struct ClusterState {
     pub(super) zones: OnceLock<Arc<bellwether_core::balance::ZoneComparison>>,
     /// True while zones stay in use although they should be drained.
     pub(super) refuses_zone_drain: AtomicBool,
+}
+
+struct Counted<'a>(&'a AtomicU32);
+
+impl<'a> Counted<'a> {
+    fn new(count: &'a AtomicU32) -> Self {
+        count.fetch_add(1, Ordering::Relaxed);
+        Self(count)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl ClusterState {
@@ -85,14 +102,17 @@ impl ClusterState {
 
     /// Counts such a request for as long as the result lives.
     pub fn await_fetch(&self) -> impl Drop {
-        struct Counted<'a>(&'a AtomicU32);
-        impl Drop for Counted<'_> {
-            fn drop(&mut self) {
-                self.0.fetch_sub(1, Ordering::Relaxed);
-            }
-        }
-        self.awaiting_fetch.fetch_add(1, Ordering::Relaxed);
-        Counted(&self.awaiting_fetch)
+        Counted::new(&self.awaiting_fetch)
+    }
+
+    /// Number of the cache's requests to the endpoints that have no client of their own.
+    pub fn refreshing(&self) -> u32 {
+        self.refreshing.load(Ordering::Relaxed)
+    }
+
+    /// Counts such a request for as long as the result lives.
+    pub fn refresh(&self) -> impl Drop {
+        Counted::new(&self.refreshing)
     }
 
     /// Takes a place among the requests that wait because every endpoint refuses connections; none if there are too many.

@@ -112,6 +112,8 @@ pub struct WaitTotals {
     pub given_up: u64,
     /// Those that still last.
     pub waiting: u64,
+    /// TCP connections that the server has ended without sending anything.
+    pub dropped: u64,
 }
 
 /// The latest objection of the egress policy. One target can have allowed and denied addresses, and `status` looks only once a
@@ -134,6 +136,7 @@ pub struct CallMetrics {
     waits_begun: AtomicU64,
     waits_given_up: AtomicU64,
     waits_over: AtomicU64,
+    dropped: AtomicU64,
     /// The waits that ended with a response, by their length.
     buckets: Box<[AtomicU64]>,
     open_connections: AtomicU32,
@@ -158,6 +161,7 @@ impl CallMetrics {
             waits_begun: AtomicU64::new(0),
             waits_given_up: AtomicU64::new(0),
             waits_over: AtomicU64::new(0),
+            dropped: AtomicU64::new(0),
             buckets: (0..=layout.latency.upper().len())
                 .map(|_| AtomicU64::new(0))
                 .collect(),
@@ -205,6 +209,11 @@ impl CallMetrics {
             WaitEnd::Over => &self.waits_over,
         };
         counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts a TCP connection that the server has ended without sending anything.
+    pub fn count_dropped(&self) {
+        self.dropped.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a TCP connection as open, until [`Self::connection_closed`].
@@ -318,6 +327,7 @@ impl CallMetrics {
             responded,
             given_up,
             waiting: begun.saturating_sub(ended),
+            dropped: self.dropped.load(Ordering::Relaxed),
         }
     }
 
@@ -438,14 +448,17 @@ impl ProcessMetrics {
 }
 
 impl ClusterMetrics {
-    /// The handle for its share of weighted routes, and for the waits on its TCP connections. None if nobody would read it.
+    /// The handle for its share of weighted routes. None if nobody would read it.
     #[inline]
     pub fn calls_to_count(&self) -> Option<&Arc<CallMetrics>> {
         let has_reader = self.process.called.has_reader.load(Ordering::Relaxed);
-        has_reader.then(|| {
-            self.calls
-                .get_or_init(|| CallMetrics::new(self.cells.shared_layout()))
-        })
+        has_reader.then(|| self.waits_to_count())
+    }
+
+    /// The same handle for the waits on its TCP connections, which `status` always reads.
+    pub fn waits_to_count(&self) -> &Arc<CallMetrics> {
+        self.calls
+            .get_or_init(|| CallMetrics::new(self.cells.shared_layout()))
     }
 
     /// The same handle, if it has been used.

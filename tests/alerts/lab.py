@@ -58,6 +58,8 @@ class Server:
     async def respond(self, method, path):
         if path in ("/health", "/role"):
             return 200, json.dumps(self.role)
+        if path == "/stream":
+            await asyncio.Event().wait()
         async with self.workers:
             await asyncio.sleep(self.seconds)
         return self.status(method, path), "served"
@@ -96,6 +98,8 @@ class Lab:
         self.cluster = self.config["clusters"]["app"]
         #: Requests per second.
         self.rate = 4
+        #: The method and the path for the number of a request.
+        self.next_request = lambda number: ("POST" if number % 4 == 3 else "GET", f"/items/{number}")
         #: The times at which clients sent the requests that the service did not serve.
         self.lost = []
         self.proxy = None
@@ -137,7 +141,7 @@ class Lab:
 
     async def visit(self, number):
         sent = time.monotonic()
-        status, body = await ask(self.host, WEB, "POST" if number % 4 == 3 else "GET", f"/items/{number}")
+        status, body = await ask(self.host, WEB, *self.next_request(number))
         # A 4xx is a correct response, whereas a fallback page is not, whatever its status.
         if not (status == 200 and body == "served" or status in range(400, 500)):
             self.lost.append(sent)

@@ -8,6 +8,8 @@ import contextlib
 import signal
 from asyncio import sleep
 
+from lab import WEB, ask
+
 #: How long an incident lasts.
 MINUTE = 60
 #: How long a restart or a failover takes.
@@ -67,6 +69,24 @@ def add_leader(lab):
     lab.app.role["role"] = "leader"
     lab.cluster["leader"] = {"http": {"path": "/role", "leader_when": {"json": "/role", "equals": "leader"}, "epoch": "/epoch"}}
     return lab.add_server("app")
+
+
+def use_tcp(lab):
+    lab.config["listeners"]["web"] = {"address": lab.config["listeners"]["web"], "tcp": {"cluster": "app"}}
+    del lab.config["routes"]
+
+
+def hang_up(_method, _path):
+    raise EOFError
+
+
+@contextlib.asynccontextmanager
+async def slow_request(lab):
+    """Keeps a request open at the server, as a stream or a long poll does."""
+    request = asyncio.create_task(ask(lab.host, WEB, path="/stream", patience=None))
+    await sleep(1)
+    yield
+    request.cancel()
 
 
 def add_page(lab, status):
@@ -208,10 +228,45 @@ async def no_leader_is_elected(lab):
 
 @incident
 async def a_tcp_service_dies(lab):
-    lab.config["listeners"]["web"] = {"address": lab.config["listeners"]["web"], "tcp": {"cluster": "app"}}
-    del lab.config["routes"]
+    use_tcp(lab)
     yield
     await stop_for(lab.app, MINUTE)
+
+
+@incident
+async def a_tcp_service_hangs(lab):
+    use_tcp(lab)
+    yield
+    lab.app.seconds = 20
+    await sleep(MINUTE)
+    lab.app.seconds = 0.01
+
+
+@incident
+async def a_tcp_service_drops_its_connections(lab):
+    use_tcp(lab)
+    yield
+    await respond_with(lab.app, hang_up, MINUTE)
+
+
+@incident
+async def no_leader_is_elected_behind_a_tcp_listener(lab):
+    replica = add_leader(lab)
+    use_tcp(lab)
+    yield
+    await fail_over(lab, replica, MINUTE)
+
+
+@incident
+async def a_slow_request_holds_up_a_restart(lab):
+    lab.route["timeout"] = "off"
+    lab.config["runtime"]["drain"] = {"min": "0s", "max": f"{MINUTE}s"}
+    yield
+    async with slow_request(lab):
+        lab.proxy.signal(signal.SIGTERM)
+        while lab.proxy.alive():
+            await sleep(0.2)
+    await lab.start_proxy()
 
 
 @incident
@@ -303,6 +358,28 @@ async def a_service_without_traffic_is_stopped(lab):
     lab.rate = 0
     await sleep(2)
     await stop_for(lab.app, LONG)
+
+
+@routine
+async def a_service_with_only_a_stream_is_stopped(lab):
+    lab.route["timeout"] = "off"
+    yield
+    async with slow_request(lab):
+        lab.rate = 0
+        await sleep(2)
+        # The server takes no new connections, but keeps those that it has.
+        lab.app.listener.close()
+        await sleep(LONG)
+
+
+@routine
+async def the_cache_hides_a_hang(lab):
+    lab.route["cache"] = {"ttl": "1s", "stale_while_revalidate": "10m"}
+    lab.next_request = lambda number: ("GET", f"/items/{number % 20}")
+    yield
+    lab.app.seconds = LONG
+    await sleep(LONG)
+    lab.app.seconds = 0.01
 
 
 @routine

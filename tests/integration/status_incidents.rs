@@ -1,5 +1,7 @@
 //! Incidents that no status code shows: the status names them while they last, and not afterwards.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use serde_json::Value;
@@ -129,6 +131,44 @@ async fn lost_lines_of_the_access_log_are_named() {
     let proxy = proxy(&config).await;
     let _load = patient_load(&proxy);
     problem(&proxy, "access_log_lost").await;
+}
+
+#[tokio::test]
+async fn a_server_behind_a_tcp_listener_that_accepts_connections_but_no_longer_responds_is_named() {
+    for (cause, title) in [
+        ("hanging", "app is not responding"),
+        ("requests_fail", "Connections to app are failing"),
+    ] {
+        let is_broken = Arc::new(AtomicBool::new(false));
+        let flag = Arc::clone(&is_broken);
+        let upstream = Upstream::each(move |mut peer| {
+            let is_broken = flag.load(Ordering::SeqCst);
+            async move {
+                if is_broken && cause == "hanging" {
+                    return std::future::pending().await;
+                }
+                if !is_broken && let Some(request) = peer.request().await? {
+                    peer.answer(&request, 200, "", b"").await?;
+                }
+                Ok(())
+            }
+        });
+        let config = format!(
+            "listeners:\n  web: {{ address: \"127.0.0.1:0\", tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [{}] }}\n",
+            upstream.address()
+        );
+        let proxy = proxy(&config).await;
+        assert_eq!(get(proxy.web(), "/").await.status, 200);
+        is_broken.store(true, Ordering::SeqCst);
+        let _load = load(&proxy, Duration::from_secs(2));
+        let found = problem(&proxy, cause).await;
+        assert_eq!(
+            (&found["title"], &found["state"]),
+            (&title.into(), &"refusing".into())
+        );
+        is_broken.store(false, Ordering::SeqCst);
+        becomes_fine(&proxy).await;
+    }
 }
 
 #[tokio::test]

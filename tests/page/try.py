@@ -62,6 +62,7 @@ def tap(stage: Stage, browser: Browser) -> None:
         until("the new tap", lambda: not browser.text("#tapped"))
         client.sendall(b"GET /&lt;b&gt; HTTP/1.1\r\nhost: shop\r\n\r\n")
         browser.shows("#tapped", "/&lt;b&gt;")
+        browser.shows("#tapped", "shop ·")
     browser.run("document.getElementById('tap-stop').click()")
     browser.shows("#tap-note", "stopped; 1 request")
 

@@ -1,9 +1,9 @@
 //! Problems of what a sidecar calls without a cluster of its own: pods by their addresses, and hosts outside the cluster.
 //!
-//! They are found by the same rules as those of a service. The same goes for TCP connections to a Service that get no response.
+//! They are found by the same rules as those of a service. The same goes for TCP connections to a cluster that get no response.
 
 use super::facts::{ClusterFacts, RouteFacts};
-use super::service::{failing, most_frequent, with_damage};
+use super::service::{REQUESTS_FAIL, failing, most_frequent, with_damage};
 use super::silence::{self, Hang};
 use bellwether_core::reason::Reason;
 use bellwether_core::status::words::counted;
@@ -18,6 +18,8 @@ pub(crate) struct CalledFacts {
     pub(crate) hang: Option<Hang>,
     /// Requests that wait far longer than usual.
     pub(crate) hanging: u32,
+    /// Set if the server ends every TCP connection without sending anything, to the number of those so far.
+    pub(crate) dropped: Option<u64>,
     /// Set if the egress policy objects to these calls.
     pub(crate) egress: Option<EgressNote>,
 }
@@ -34,7 +36,8 @@ pub(crate) fn judge_called(facts: &CalledFacts) -> Vec<Finding> {
     };
     let trouble = breaker_open(calls)
         .or_else(|| silence::judge(&service, &[calls]))
-        .or_else(|| failing(name, "", &[calls], calls.requests))
+        .or_else(|| failing(name, "", &[calls], calls.requests).map(|found| with_advice(found, calls)))
+        .or_else(|| Some(drops_connections(name, facts.dropped?)))
         .or_else(|| hanging_requests(name, facts.hanging, &[name]));
     let trouble = trouble.map(|finding| Finding {
         cluster: None,
@@ -46,6 +49,30 @@ pub(crate) fn judge_called(facts: &CalledFacts) -> Vec<Finding> {
         ..objection(note, name)
     });
     trouble.into_iter().chain(objection).collect()
+}
+
+/// The application has chosen the protocol of these calls, so the advice for a cluster about resets does not apply.
+fn with_advice(finding: Finding, calls: &RouteFacts) -> Finding {
+    let is_reset = most_frequent(&calls.failures) == Some(Reason::UpstreamReset.name());
+    match finding.cause == REQUESTS_FAIL && is_reset {
+        true => finding.you(advice_on_resets(&calls.name)),
+        false => finding,
+    }
+}
+
+fn advice_on_resets(name: &str) -> String {
+    format!("Check the state of {name}, and of any firewall, port forwarder or load balancer in front of it.")
+}
+
+fn drops_connections(name: &str, count: u64) -> Finding {
+    let title = format!("Connections to {name} are failing");
+    Finding::new(REQUESTS_FAIL, name, Impact::Refusing, title)
+        .why(format!(
+            "It has accepted {} in a row and ended them without sending anything, although it used to respond.",
+            counted(count, "connection")
+        ))
+        .does("Closes the connections of those clients too.")
+        .you(advice_on_resets(name))
 }
 
 fn breaker_open(calls: &RouteFacts) -> Option<Finding> {

@@ -14,6 +14,8 @@ use crate::agenda::Agenda;
 
 /// Number of TCP clients that must have given up on a silent server. A single one may just have been stopped.
 const LEAST_GIVEN_UP: u64 = 2;
+/// Number of connections that it must have dropped, and the time over which. A scanner that visits an idle port causes one burst.
+const LEAST_DROPPED: (u64, Duration) = (5, Duration::from_secs(3));
 
 /// What is remembered from one second to the next, by the name of what is called and whether it speaks HTTP.
 #[derive(Debug, Default)]
@@ -25,6 +27,15 @@ struct Watch {
     waits: Option<WaitTotals>,
     /// The last number of hanging requests, and its time.
     hanging: (u32, Moment),
+    drops: Option<Drops>,
+}
+
+/// Connections that a server has ended without sending anything, since its last response to anybody.
+#[derive(Debug, Clone, Copy)]
+struct Drops {
+    count: u64,
+    first: Moment,
+    last: Moment,
 }
 
 impl CalledWatches {
@@ -55,6 +66,7 @@ impl CalledWatches {
                 },
                 hang: watch.observe(&metrics, key.is_http, now),
                 hanging: watch.hanging(&metrics, now),
+                dropped: watch.dropped(),
                 egress: metrics.egress().filter(is_present),
             };
             let found = judge_called(&facts);
@@ -80,6 +92,7 @@ impl CalledWatches {
             let mut facts = CalledFacts::default();
             facts.calls.name.clone_from(&id.0);
             facts.hang = watch.observe(metrics, false, now);
+            facts.dropped = watch.dropped();
             findings.extend(judge_called(&facts).into_iter().map(|finding| Finding {
                 cluster: Some(id.0.clone()),
                 explained_by: vec![format!("service/{}", id.0), format!("leader/{}", id.0)],
@@ -108,6 +121,8 @@ impl Watch {
             if waits.responded == 0 {
                 return None;
             }
+            let dropped = waits.dropped.saturating_sub(before.dropped);
+            self.note_drops(dropped, activity.has_responded, now);
             // Idle connections whose last message was an acknowledgement are closed too, but then nobody tries again.
             if arrived == 0 {
                 activity.given_up = 0;
@@ -116,6 +131,26 @@ impl Watch {
         // Idle workers wait for their next job in blocking reads, so on a TCP port only clients that give up show a hang.
         let hang = self.silence.observe(activity, now);
         hang.filter(|hang| is_http || hang.given_up >= LEAST_GIVEN_UP)
+    }
+
+    fn note_drops(&mut self, new: u64, has_responded: bool, now: Moment) {
+        let is_present = |drops: &Drops| now.since(drops.last) < Duration::from_secs(PRESENT.into());
+        let earlier = self.drops.filter(is_present);
+        self.drops = match new {
+            _ if has_responded => None,
+            0 => earlier,
+            _ => Some(Drops {
+                count: new + earlier.map_or(0, |drops| drops.count),
+                first: earlier.map_or(now, |drops| drops.first),
+                last: now,
+            }),
+        };
+    }
+
+    /// The number of connections that the server has dropped in a row, if they are enough to show that it is broken.
+    fn dropped(&self) -> Option<u64> {
+        let ((least, time), drops) = (LEAST_DROPPED, self.drops?);
+        (drops.count >= least && drops.last.since(drops.first) >= time).then_some(drops.count)
     }
 
     /// A request reports only once that it hangs, so that counts for as long as any other event.
@@ -165,6 +200,27 @@ mod tests {
                 )
                 .is_some()
         })
+    }
+
+    #[test]
+    fn a_tcp_server_is_broken_only_if_it_keeps_dropping_connections_and_responds_to_nobody() {
+        let seconds_broken = |second: fn(u64) -> (u64, bool)| {
+            let mut watch = Watch::default();
+            let is_broken = |number: &u64| {
+                let (new, has_responded) = second(*number);
+                watch.note_drops(
+                    new,
+                    has_responded,
+                    Moment::ZERO.plus(Duration::from_secs(*number)),
+                );
+                watch.dropped().is_some()
+            };
+            Vec::from_iter((0..30).filter(is_broken))
+        };
+        assert_eq!(seconds_broken(|second| (2, second >= 6)), [3, 4, 5]);
+        assert_eq!(seconds_broken(|_| (9, true)), [0; 0], "other clients are served");
+        let scanner = |second| (if second % 12 < 2 { 20 } else { 0 }, false);
+        assert_eq!(seconds_broken(scanner), [0; 0]);
     }
 
     #[test]

@@ -64,8 +64,9 @@ impl Hangs {
     pub(super) fn look(&mut self, agenda: &Agenda, now: Moment) {
         for cluster in agenda.clusters() {
             let given_up = cluster.metrics.unanswered.take();
-            // Mirrored requests are load of the endpoints, but no attempts, and nobody waits for them.
-            let is_used = given_up > 0 || cluster.metrics.in_flight() > 0;
+            // Nobody waits for mirrored requests, which are no attempts, or for a refresh that the cache makes by itself.
+            let attempts = cluster.metrics.in_flight() + u64::from(cluster.state.awaiting_fetch());
+            let is_used = given_up > 0 || attempts > cluster.state.refreshing().into();
             if is_used || self.clusters.contains_key(&cluster.name) {
                 self.look_at(cluster, given_up, is_used, now);
             }

@@ -19,10 +19,10 @@ pub(super) fn findings(agenda: &Agenda, hangs: &Hangs, now: Moment) -> impl Iter
             places.extend((hanging > 0).then_some(&*endpoint.label));
         }
         if count > 0 {
-            count += cluster.state.awaiting_fetch();
+            count = (count + cluster.state.awaiting_fetch()).saturating_sub(cluster.state.refreshing());
         }
         // A single request may simply be a heavy one, such as a report or a long answer of a language model.
-        if count == 1 && !hangs.was_given_up(cluster) {
+        if count == 0 || count == 1 && !hangs.was_given_up(cluster) {
             (count, places) = (0, Vec::new());
         }
         count += cluster.held_for_check(now);

@@ -194,6 +194,8 @@ impl Fetch {
         own.edge = cx.edge.as_ref().map(|edge| Box::new(edge.for_same_request()));
         tokio::task::spawn_local(async move {
             let (wheel, request) = (own.worker.tools.wheel.clone(), request.borrow());
+            let cluster = request.view.snapshot.cluster(self.cluster);
+            let _counted = cluster.map(|cluster| cluster.state.refresh());
             let limit = own
                 .timeout_of(request.route)
                 .unwrap_or_default()

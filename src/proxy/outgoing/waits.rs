@@ -19,6 +19,8 @@ use super::tickets::{TLS_HELLO, TicketWatch};
 pub(crate) struct Waits {
     metrics: Arc<CallMetrics>,
     has_carried: bool,
+    /// The time at which the connection was opened, until the server has sent something or has closed it.
+    silent_since: Option<Moment>,
     /// Until this is set, `wait` is not counted in `metrics`.
     expects_responses: bool,
     wait: Option<Wait>,
@@ -42,6 +44,7 @@ impl Waits {
             expects_responses: metrics.server_speaks_first() || metrics.waits().responded > 0,
             metrics,
             has_carried: false,
+            silent_since: Some(now),
             wait: None,
             tickets: None,
         };
@@ -86,6 +89,7 @@ impl Waits {
     /// The clock is read only for the first bytes of a response.
     pub(crate) fn server_sent(&mut self, bytes: &[u8], now: impl FnOnce() -> Moment) {
         self.note_bytes(true);
+        self.silent_since = None;
         if let Some(tickets) = &mut self.tickets {
             tickets.server_sent(bytes);
             if tickets.is_unanswered() {
@@ -113,6 +117,14 @@ impl Waits {
             self.metrics.end_wait(WaitEnd::GivenUp);
         }
     }
+
+    /// A server may close a connection that has long been unused, such as a spare one of a pool, without failing anybody.
+    pub(crate) fn server_finished_first(&mut self, now: Moment) {
+        let is_wanted = |opened| self.wait.is_some() || now.since(opened) < FIRST_LOOK;
+        if self.expects_responses && self.silent_since.take().is_some_and(is_wanted) {
+            self.metrics.count_dropped();
+        }
+    }
 }
 
 impl Drop for Waits {
@@ -133,8 +145,8 @@ mod tests {
     use super::*;
 
     /// Plays connections in which `c` is the client's message, `h` its TLS hello, `e` an encrypted record, `s` the server's
-    /// message, `t` a ticket, `x` the client's close, and `.` a second. Returns the number of responses that were quick, slow and given up.
-    fn play(connections: &[&str]) -> [u64; 3] {
+    /// message, `t` a ticket, `x` the client's close, `z` the server's, and `.` a second.
+    fn record_of(connections: &[&str]) -> Arc<CallMetrics> {
         let key = CallKey {
             target: CallTarget::Service("shop/db".into()),
             port: 1,
@@ -152,10 +164,17 @@ mod tests {
                     's' => waits.server_sent(&record(23, 90), || now),
                     't' => waits.server_sent(&record(23, 250), || now),
                     'x' => waits.client_finished(now),
+                    'z' => waits.server_finished_first(now),
                     _ => now = now.plus(Duration::from_secs(1)),
                 }
             }
         }
+        metrics
+    }
+
+    /// Returns the number of responses that were quick, slow and given up.
+    fn play(connections: &[&str]) -> [u64; 3] {
+        let metrics = record_of(connections);
         let totals = metrics.waits();
         assert_eq!(totals.waiting, 0);
         assert!(totals.begun >= totals.responded + totals.given_up);
@@ -165,6 +184,15 @@ mod tests {
             .map(|(.., count)| count)
             .sum();
         [quick, totals.responded - quick, totals.given_up]
+    }
+
+    #[test]
+    fn a_connection_is_dropped_if_its_client_gets_nothing_from_a_server_that_used_to_respond() {
+        let dropped = |connections: &[&str]| record_of(connections).waits().dropped;
+        assert_eq!(dropped(&["cs", "z", "cz", "..c..z"]), 3);
+        assert_eq!(dropped(&["cs", "..z"]), 0, "a spare connection of a pool");
+        assert_eq!(dropped(&["cscz"]), 0, "a goodbye");
+        assert_eq!(dropped(&["cz", "cz"]), 0, "a collector of logs");
     }
 
     #[test]

@@ -75,7 +75,7 @@ impl<'a> ConnectionObserver<'a> {
                 outgoing.known_metrics(self.worker)
             }
             None if &*self.cluster.name == PASSED => None,
-            None => self.cluster.metrics.calls_to_count(),
+            None => Some(self.cluster.metrics.waits_to_count()),
         };
         if let Some(metrics) = metrics {
             self.measured = Measured::Yes(Waits::new(Arc::clone(metrics), self.worker.tools.wheel.now()));
@@ -136,6 +136,12 @@ impl TunnelObserver for ConnectionObserver<'_> {
     fn client_finished(&mut self) {
         if let Measured::Yes(waits) = &mut self.measured {
             waits.client_finished(self.worker.tools.wheel.now());
+        }
+    }
+
+    fn endpoint_finished_first(&mut self) {
+        if let Measured::Yes(waits) = &mut self.measured {
+            waits.server_finished_first(self.worker.tools.wheel.now());
         }
     }
 
