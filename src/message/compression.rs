@@ -129,9 +129,10 @@ impl BodyEncoder {
             return None;
         }
         let compressor = match coding {
+            // In zlib-rs, this level gives about the size of zlib's level 3.
             ContentCoding::Gzip => Compressor::Gzip(flate2::write::GzEncoder::new(
                 Vec::new(),
-                flate2::Compression::new(3),
+                flate2::Compression::new(2),
             )),
             ContentCoding::Zstd => {
                 let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), 1).ok()?;

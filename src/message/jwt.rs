@@ -13,6 +13,8 @@ use aws_lc_rs::signature::{
 use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine as _};
 use serde_json::Value;
 
+use crate::verified::VerifiedTokens;
+
 /// Seconds by which the clocks of issuer and proxy may differ.
 const LEEWAY: f64 = 30.0;
 /// Greatest number of keys that one token is verified with.
@@ -24,8 +26,15 @@ const GENERAL_TYPES: [&str; 4] = ["jwt", "at+jwt", "jose", "jws"];
 /// Public keys of an issuer.
 #[derive(Debug, Default)]
 pub struct IssuerKeys {
-    current: ArcSwap<Vec<IssuerKey>>,
+    current: ArcSwap<KeySet>,
     was_replaced: AtomicBool,
+}
+
+/// Keys that never change, so that what they have verified stays true for as long as they are in force.
+#[derive(Debug, Default)]
+struct KeySet {
+    keys: Vec<IssuerKey>,
+    verified: VerifiedTokens,
 }
 
 #[derive(Debug)]
@@ -133,7 +142,10 @@ impl IssuerKeys {
         let set: Value = serde_json::from_str(&bellwether_core::text::decode(json).ok()?).ok()?;
         let keys = set["keys"].as_array()?.iter().filter_map(IssuerKey::parse);
         Some(Self {
-            current: ArcSwap::from_pointee(keys.collect()),
+            current: ArcSwap::from_pointee(KeySet {
+                keys: keys.collect(),
+                verified: VerifiedTokens::default(),
+            }),
             was_replaced: AtomicBool::new(false),
         })
     }
@@ -152,12 +164,12 @@ impl IssuerKeys {
 
     /// True if there is no key that can be used.
     pub fn is_empty(&self) -> bool {
-        self.current.load().is_empty()
+        self.current.load().keys.is_empty()
     }
 
     /// True if a token names a key of this set.
     pub fn knows(&self, token: &BearerToken<'_>) -> bool {
-        Self::is_named(&self.current.load(), token)
+        Self::is_named(&self.current.load().keys, token)
     }
 
     fn is_named(keys: &[IssuerKey], token: &BearerToken<'_>) -> bool {
@@ -167,15 +179,16 @@ impl IssuerKeys {
 
     /// Verifies the signature of a token. None if it may be that of a key that is not in this set.
     pub fn verify(&self, token: &BearerToken<'_>) -> Option<bool> {
-        let keys = self.current.load();
-        let is_known = Self::is_named(&keys, token);
+        let set = self.current.load();
+        let is_known = Self::is_named(&set.keys, token);
         // `kid` is optional in keys and in tokens.
-        let keys = keys.iter().filter(|key| match token.key_id() {
+        let keys = set.keys.iter().filter(|key| match token.key_id() {
             Some(id) if is_known => key.id.as_deref() == Some(id),
             Some(_) => key.id.is_none(),
             None => true,
         });
-        let is_valid = keys.take(MAX_TRIED).any(|key| key.has_signed(token));
+        let verify = || keys.take(MAX_TRIED).any(|key| key.has_signed(token));
+        let is_valid = set.verified.contains_or(token.text, verify);
         (is_valid || is_known).then_some(is_valid)
     }
 }
@@ -217,6 +230,7 @@ fn without_renewed(claims: &Value) -> String {
 pub struct BearerToken<'a> {
     header: Value,
     claims: Value,
+    text: &'a str,
     signed: &'a str,
     signature: Vec<u8>,
 }
@@ -231,6 +245,7 @@ impl<'a> BearerToken<'a> {
         Some(Self {
             header: json(header).filter(|header| header.get("crit").is_none())?,
             claims: json(claims)?,
+            text,
             signed,
             signature: BASE64_URL_SAFE_NO_PAD.decode(signature).ok()?,
         })

@@ -42,3 +42,4 @@ pub mod sticky;
 pub mod template;
 pub mod trace;
 pub mod users;
+mod verified;
