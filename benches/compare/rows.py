@@ -5,6 +5,7 @@ import counts
 import cpu
 import delays
 import distance
+import edge
 import isolation
 import leader
 import pools
@@ -69,6 +70,9 @@ ALL = [
     quiet.UsedWorkers,
     quiet.WaitingStreams,
     quiet.WakeUps,
+    edge.SmallGzip,
+    edge.LargeGzip,
+    edge.KnownToken,
     content.SmallFile,
     content.MediumFile,
     content.FileOverTls,
