@@ -48,7 +48,7 @@ impl Policy {
 }
 
 /// Harm that the search reports, but that does not fail a test. Each kind is one policy in one situation, and is listed with its
-/// figures in `docs/benchmarks.md`.
+/// figures in `docs/contributing/testing.md`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Known {
     /// The overload protection limits a service that has no queue, or limits the wrong requests.
