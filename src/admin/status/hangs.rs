@@ -66,7 +66,7 @@ impl Hangs {
             let given_up = cluster.metrics.unanswered.take();
             // Nobody waits for mirrored requests, which are no attempts, or for a refresh that the cache makes by itself.
             let attempts = cluster.metrics.in_flight() + u64::from(cluster.state.awaiting_fetch());
-            let is_used = given_up > 0 || attempts > cluster.state.refreshing().into();
+            let is_used = given_up > 0 || attempts > u64::from(cluster.state.refreshing());
             if is_used || self.clusters.contains_key(&cluster.name) {
                 self.look_at(cluster, given_up, is_used, now);
             }
