@@ -132,7 +132,13 @@ async fn a_caller_without_patience_harms_only_itself() {
     });
     assert_eq!(failed(&proxy, 10, Duration::from_millis(200)).await, 0);
     let hasty = hasty.await.expect("the caller ends");
-    assert!(hasty.iter().all(|status| *status == 504), "{hasty:?}");
+    // A proxy that gets no CPU at the deadline finds the response waiting.
+    let timeouts = hasty.iter().filter(|status| **status == 504).count();
+    assert!(timeouts > 30, "{hasty:?}");
+    assert!(
+        hasty.iter().all(|status| matches!(status, 200 | 504)),
+        "{hasty:?}"
+    );
     assert_eq!(ejections(&proxy).await, 0.0);
 }
 
