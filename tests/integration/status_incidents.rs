@@ -137,7 +137,7 @@ async fn lost_lines_of_the_access_log_are_named() {
 async fn a_server_behind_a_tcp_listener_that_accepts_connections_but_no_longer_responds_is_named() {
     for (cause, title) in [
         ("hanging", "app is not responding"),
-        ("requests_fail", "Connections to app are failing"),
+        ("connections_dropped", "Connections to app are failing"),
     ] {
         let is_broken = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_broken);

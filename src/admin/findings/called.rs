@@ -66,7 +66,7 @@ fn advice_on_resets(name: &str) -> String {
 
 fn drops_connections(name: &str, count: u64) -> Finding {
     let title = format!("Connections to {name} are failing");
-    Finding::new(REQUESTS_FAIL, name, Impact::Refusing, title)
+    Finding::new("connections_dropped", name, Impact::Refusing, title)
         .why(format!(
             "It has accepted {} in a row and ended them without sending anything, although it used to respond.",
             counted(count, "connection")
