@@ -136,12 +136,20 @@ pub struct Policy {
 pub struct ReceivedName {
     /// A result of [`host_name`].
     pub name: Box<str>,
-    /// A local name that the application has used for it: one that the search path completes, or that of a Service of the type
-    /// `ExternalName`. A call that shows this alias shows the name. Other CNAMEs are no aliases, because anyone can point one at a CDN.
-    pub alias: Option<Box<str>>,
+    /// The name through which the application has come to it.
+    pub alias: Option<Alias>,
     /// The name server, if the application has chosen it instead of the pod's own. An attacker's server would give any address an
     /// allowed name, so such a name counts only for `deny`, unless a policy vouches for that server.
     pub foreign_server: Option<IpAddr>,
+}
+
+/// A name that leads to another one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Alias {
+    /// One that the search path completes, or that of a Service of the type `ExternalName`. A call that shows it shows the other name.
+    Local(Box<str>),
+    /// Any other. It shares only the denials of its target, because anyone can point a CNAME at an allowed CDN.
+    Cname(Box<str>),
 }
 
 /// What is known about a call to an outside address.
@@ -219,9 +227,10 @@ impl Policies {
         let port = call.address.port();
         let has_address = |host: &HostPattern| host.has_address(call.address.ip());
         let is_shown = |received: &ReceivedName| {
-            call.shown
-                .is_some_and(|shown| shown == &*received.name || Some(shown) == received.alias.as_deref())
+            call.shown == Some(&received.name)
+                || matches!(&received.alias, Some(Alias::Local(alias)) if call.shown == Some(alias))
         };
+        let is_behind_shown = |received: &&ReceivedName| matches!(&received.alias, Some(Alias::Cname(alias)) if call.shown == Some(alias));
         let has_shown = |host: &HostPattern| {
             let mut meant = call
                 .received
@@ -243,8 +252,9 @@ impl Policies {
             if on_port(deny, port).any(|host| has_address(host) || has_shown(host)) {
                 return Err(Denial::Listed { policy, alias: None });
             }
+            let mut reached = names().chain(call.received.iter().filter(is_behind_shown));
             if let Some(denied) =
-                names().find(|each| on_port(deny, port).any(|host| host.has_name(&each.name)))
+                reached.find(|each| on_port(deny, port).any(|host| host.has_name(&each.name)))
             {
                 let alias = Some(&*denied.name);
                 return Err(Denial::Listed { policy, alias });
@@ -355,16 +365,19 @@ mod tests {
         }
     }
 
-    /// An address, its names, the shown name and the verdict. `NAME@SERVER` is a name from a foreign server, and `NAME=ALIAS` has an alias.
+    /// An address, its names, the shown name and the verdict. `NAME@SERVER` is a name from a foreign server, `NAME=ALIAS` has a local
+    /// alias, and `NAME<ALIAS` is the target of a CNAME.
     type Row<'a> = (&'a str, &'a str, Option<&'a str>, Result<(), Denial<'a>>);
 
     fn check(policies: &Policies, rows: &[Row<'_>]) {
         for &(address, names, shown, expected) in rows {
             let received = Vec::from_iter(names.split_whitespace().map(|word| {
                 let (name, server) = word.split_once('@').unwrap_or((word, ""));
-                let (name, alias) = name
-                    .split_once('=')
-                    .map_or((name, None), |(name, alias)| (name, Some(alias.into())));
+                let (name, alias) = match (name.split_once('='), name.split_once('<')) {
+                    (Some((name, alias)), _) => (name, Some(Alias::Local(alias.into()))),
+                    (_, Some((name, alias))) => (name, Some(Alias::Cname(alias.into()))),
+                    _ => (name, None),
+                };
                 ReceivedName {
                     name: name.into(),
                     alias,
@@ -409,6 +422,22 @@ mod tests {
                 "db.prod.test=db a.ok.test",
                 Some("a.ok.test"),
                 Ok(()),
+            ),
+        ];
+        check(&shop(), &rows);
+    }
+
+    #[test]
+    fn a_cname_is_denied_with_its_target_but_not_allowed_with_it() {
+        let names = "db.ok.test x.prod.test<db.ok.test a.ok.test";
+        let rows = [
+            (HTTPS, names, Some("db.ok.test"), listed(Some("x.prod.test"))),
+            (HTTPS, names, Some("a.ok.test"), Ok(())),
+            (
+                HTTPS,
+                "evil.test cdn.ok.test<evil.test",
+                Some("evil.test"),
+                UNLISTED,
             ),
         ];
         check(&shop(), &rows);

@@ -114,6 +114,8 @@ pub struct WaitTotals {
     pub waiting: u64,
     /// TCP connections that the server has ended without sending anything.
     pub dropped: u64,
+    /// Those that it has closed after their clients had given up.
+    pub signs_of_life: u64,
 }
 
 /// The latest objection of the egress policy. One target can have allowed and denied addresses, and `status` looks only once a
@@ -137,6 +139,7 @@ pub struct CallMetrics {
     waits_given_up: AtomicU64,
     waits_over: AtomicU64,
     dropped: AtomicU64,
+    signs_of_life: AtomicU64,
     /// The waits that ended with a response, by their length.
     buckets: Box<[AtomicU64]>,
     open_connections: AtomicU32,
@@ -162,6 +165,7 @@ impl CallMetrics {
             waits_given_up: AtomicU64::new(0),
             waits_over: AtomicU64::new(0),
             dropped: AtomicU64::new(0),
+            signs_of_life: AtomicU64::new(0),
             buckets: (0..=layout.latency.upper().len())
                 .map(|_| AtomicU64::new(0))
                 .collect(),
@@ -214,6 +218,11 @@ impl CallMetrics {
     /// Counts a TCP connection that the server has ended without sending anything.
     pub fn count_dropped(&self) {
         self.dropped.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// Counts one that it has closed after its client had given up.
+    pub fn count_sign_of_life(&self) {
+        self.signs_of_life.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Counts a TCP connection as open, until [`Self::connection_closed`].
@@ -328,6 +337,7 @@ impl CallMetrics {
             given_up,
             waiting: begun.saturating_sub(ended),
             dropped: self.dropped.load(Ordering::Relaxed),
+            signs_of_life: self.signs_of_life.load(Ordering::Relaxed),
         }
     }
 

@@ -274,8 +274,8 @@ pub trait TunnelObserver {
     /// Called once when the client has closed its half, or its connection has failed.
     fn client_finished(&mut self) {}
 
-    /// Called if the endpoint closes its half, or its connection fails, while the client's half is still open.
-    fn endpoint_finished_first(&mut self) {}
+    /// The same for the endpoint.
+    fn endpoint_finished(&mut self) {}
 }
 
 /// Observer that does nothing.
@@ -337,12 +337,12 @@ pub async fn copy(
         if was_reading && (up.read_done || first == Err(Side::Client)) {
             watch.client_finished();
         }
-        let were_both_open = !up.read_done && !down.read_done;
+        let was_open = !down.read_done;
         let second = poll_direction(cx, endpoint, client, &mut down, &mut carried.down, |bytes| {
             watch.said(bytes);
         });
-        if were_both_open && (down.read_done || first.and(second) == Err(Side::Endpoint)) {
-            watch.endpoint_finished_first();
+        if was_open && (down.read_done || first.and(second) == Err(Side::Endpoint)) {
+            watch.endpoint_finished();
         }
         if carried != before {
             watch.moved(carried);

@@ -243,6 +243,16 @@ async def a_tcp_service_hangs(lab):
 
 
 @incident
+async def a_cached_service_hangs_for_writes(lab):
+    lab.route["cache"] = {"ttl": "1s", "stale_while_revalidate": "10m"}
+    lab.next_request = lambda number: ("POST", "/orders") if number % 4 == 3 else ("GET", f"/items/{number % 20}")
+    yield
+    lab.app.seconds = 20
+    await sleep(MINUTE)
+    lab.app.seconds = 0.01
+
+
+@incident
 async def a_tcp_service_drops_its_connections(lab):
     use_tcp(lab)
     yield
@@ -374,7 +384,8 @@ async def a_service_with_only_a_stream_is_stopped(lab):
 
 @routine
 async def the_cache_hides_a_hang(lab):
-    lab.route["cache"] = {"ttl": "1s", "stale_while_revalidate": "10m"}
+    # With this timeout, the refreshes first hang and then fail within the recording.
+    lab.route |= {"cache": {"ttl": "1s", "stale_while_revalidate": "10m"}, "timeout": "20s"}
     lab.next_request = lambda number: ("GET", f"/items/{number % 20}")
     yield
     lab.app.seconds = LONG

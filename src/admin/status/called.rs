@@ -123,6 +123,7 @@ impl Watch {
             }
             let dropped = waits.dropped.saturating_sub(before.dropped);
             self.note_drops(dropped, activity.has_responded, now);
+            activity.has_responded |= waits.signs_of_life > before.signs_of_life;
             // Idle connections whose last message was an acknowledgement are closed too, but then nobody tries again.
             if arrived == 0 {
                 activity.given_up = 0;

@@ -35,6 +35,8 @@ struct Watched {
     picks: u64,
     /// Requests that clients have given up since the last response; only of clusters.
     given_up: u64,
+    /// When a client last gave up; only of clusters.
+    given_up_at: Option<Moment>,
     used: Moment,
 }
 
@@ -50,6 +52,11 @@ impl Hangs {
     /// True if a client has given up on a request, and the cluster has not responded to any since.
     pub(super) fn was_given_up(&self, cluster: &Cluster) -> bool {
         (self.clusters.get(&cluster.name)).is_some_and(|watched| watched.given_up > 0)
+    }
+
+    /// The last time at which a client has given up on a request.
+    pub(super) fn last_given_up(&self, cluster: &Cluster) -> Option<Moment> {
+        self.clusters.get(&cluster.name)?.given_up_at
     }
 
     /// True if the cluster or one of its endpoints hangs.
@@ -120,6 +127,9 @@ impl Hangs {
         } else {
             watched.given_up + given_up
         };
+        if given_up > 0 {
+            watched.given_up_at = Some(now);
+        }
         if is_used {
             watched.used = now;
         }

@@ -84,6 +84,7 @@ fn look(context: &AdminContext) -> Vec<JournalLine> {
     findings.extend(notices::of_access_files(context));
     findings.extend(harm::findings(&agenda, &state.hangs, now));
     super::overload::add_to(&mut findings, &agenda, now);
+    harm::discount_refreshes(&mut findings, &agenda, &usage, &state.hangs, now);
     let failed_calls = (state.called).add_to(&mut findings, &context.recorder.process(), &agenda, now);
     facts.routes.extend(failed_calls);
     judge_by_clients(&mut findings);

@@ -19,11 +19,14 @@ use super::tickets::{TLS_HELLO, TicketWatch};
 pub(crate) struct Waits {
     metrics: Arc<CallMetrics>,
     has_carried: bool,
-    /// The time at which the connection was opened, until the server has sent something or has closed it.
+    /// The time at which the connection was opened, until the server has sent something or either side has closed it.
     silent_since: Option<Moment>,
     /// Until this is set, `wait` is not counted in `metrics`.
     expects_responses: bool,
     wait: Option<Wait>,
+    /// True if the client has begun with a TLS hello or an HTTP request, to which every server responds.
+    has_asked: bool,
+    is_given_up: bool,
     /// Set on a TLS connection until its first response.
     tickets: Option<Box<TicketWatch>>,
 }
@@ -46,6 +49,8 @@ impl Waits {
             has_carried: false,
             silent_since: Some(now),
             wait: None,
+            has_asked: false,
+            is_given_up: false,
             tickets: None,
         };
         if waits.metrics.server_speaks_first() {
@@ -72,9 +77,9 @@ impl Waits {
     }
 
     pub(crate) fn client_sent(&mut self, bytes: &[u8], now: Moment) {
-        if !self.has_carried && !self.expects_responses {
-            self.expects_responses =
-                bytes.starts_with(&TLS_HELLO) || matches!(Opening::of(bytes), Opening::Http(_));
+        if !self.has_carried {
+            self.has_asked = bytes.starts_with(&TLS_HELLO) || matches!(Opening::of(bytes), Opening::Http(_));
+            self.expects_responses |= self.has_asked;
         }
         if !self.has_carried && bytes.starts_with(&TLS_HELLO) {
             self.tickets = Some(Box::default());
@@ -113,15 +118,28 @@ impl Waits {
     /// A client that closes its half right after its message has not given up: it is done, or still expects the response.
     pub(crate) fn client_finished(&mut self, now: Moment) {
         let was_patient = |wait: &mut Wait| now.since(wait.since).max(wait.before) >= FIRST_LOOK;
+        self.silent_since = None;
         if self.expects_responses && self.wait.take_if(was_patient).is_some() {
+            self.is_given_up = true;
             self.metrics.end_wait(WaitEnd::GivenUp);
         }
     }
 
-    /// A server may close a connection that has long been unused, such as a spare one of a pool, without failing anybody.
-    pub(crate) fn server_finished_first(&mut self, now: Moment) {
-        let is_wanted = |opened| self.wait.is_some() || now.since(opened) < FIRST_LOOK;
-        if self.expects_responses && self.silent_since.take().is_some_and(is_wanted) {
+    /// A frozen server does not even notice that its client has left. One that does may have had nothing to say, as in a blocking read.
+    ///
+    /// A server may also close a connection that has long been unused, such as a spare one of a pool, without failing anybody.
+    pub(crate) fn server_finished(&mut self, now: Moment) {
+        if std::mem::take(&mut self.is_given_up) && !self.has_asked {
+            self.metrics.count_sign_of_life();
+        }
+        let (wait, opened) = (self.wait.take(), self.silent_since.take());
+        if !self.expects_responses {
+            return;
+        }
+        if wait.is_some() {
+            self.metrics.end_wait(WaitEnd::Over);
+        }
+        if opened.is_some_and(|opened| wait.is_some() || now.since(opened) < FIRST_LOOK) {
             self.metrics.count_dropped();
         }
     }
@@ -164,7 +182,7 @@ mod tests {
                     's' => waits.server_sent(&record(23, 90), || now),
                     't' => waits.server_sent(&record(23, 250), || now),
                     'x' => waits.client_finished(now),
-                    'z' => waits.server_finished_first(now),
+                    'z' => waits.server_finished(now),
                     _ => now = now.plus(Duration::from_secs(1)),
                 }
             }
@@ -193,6 +211,14 @@ mod tests {
         assert_eq!(dropped(&["cs", "..z"]), 0, "a spare connection of a pool");
         assert_eq!(dropped(&["cscz"]), 0, "a goodbye");
         assert_eq!(dropped(&["cz", "cz"]), 0, "a collector of logs");
+        assert_eq!(dropped(&["cs", "cxz", "xz"]), 0, "a message, and a probe");
+        assert_eq!(play(&["cs", "c..zx"]), [1, 0, 0], "its client has not given up");
+    }
+
+    #[test]
+    fn a_server_that_notices_a_client_leave_is_alive_unless_it_owed_a_response() {
+        let signs = |connection| record_of(&["cs", connection]).waits().signs_of_life;
+        assert_eq!(["c..xz", "c..x", "h..xz", "cxz"].map(signs), [1, 0, 0, 0]);
     }
 
     #[test]

@@ -139,9 +139,9 @@ impl TunnelObserver for ConnectionObserver<'_> {
         }
     }
 
-    fn endpoint_finished_first(&mut self) {
+    fn endpoint_finished(&mut self) {
         if let Measured::Yes(waits) = &mut self.measured {
-            waits.server_finished_first(self.worker.tools.wheel.now());
+            waits.server_finished(self.worker.tools.wheel.now());
         }
     }
 

@@ -66,10 +66,17 @@ impl Mesh {
             Some(name) => format!("{name}:{} ({})", call.address.port(), call.address.ip()),
             None => call.address.to_string(),
         };
-        let lacks_names = names.received.is_empty() && !matches!(denial, Denial::Listed { .. });
-        let hint = match lacks_names && !self.state.names.sees_answers() {
-            true => "; the sidecar does not see this pod's DNS answers, so check its capture rules",
-            false => "",
+        let is_listed = matches!(denial, Denial::Listed { .. });
+        let is_unknown = |shown: &str| names.received.iter().all(|each| *each.name != *shown);
+        let hint = match &names.label {
+            // As when nginx sends the name of its `upstream` block as the `Host`.
+            Some(label) if !is_listed && shown.is_some_and(is_unknown) => {
+                format!("; the pod has received this address for {label}, so a policy must allow both names")
+            }
+            _ if !is_listed && names.received.is_empty() && !self.state.names.sees_answers() => {
+                "; the sidecar does not see this pod's DNS answers, so check its capture rules".to_owned()
+            }
+            _ => String::new(),
         };
         Err(format!("{subject} {denial}{hint}").into())
     }

@@ -194,7 +194,7 @@ impl Mesh {
         let mut current = self.names_of(call.address.ip());
         let mut names = call.names.borrow_mut();
         for earlier in names.received.iter().take(MAX_EARLIER_NAMES) {
-            current.add(&earlier.name, earlier.alias.as_deref(), earlier.foreign_server);
+            current.add(&earlier.name, earlier.alias.clone(), earlier.foreign_server);
         }
         current.label = names.label.take().or(current.label);
         *names = current;

@@ -19,7 +19,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_core::egress::{DNS_PORT, ReceivedName};
+use bellwether_core::egress::{Alias, DNS_PORT, ReceivedName};
 use bellwether_net::capture::dns::{self, Answers};
 use parking_lot::Mutex;
 use tokio::time::Instant;
@@ -162,13 +162,18 @@ impl PodNames {
             let chain = lookup.names.iter().map(|name| &**name);
             let short = || (chain.clone().take(1)).flat_map(|question| resolver.short_forms(question));
             (chain.clone().chain(short())).for_each(|name| names.add(name, None, foreign_server));
+            for asked in chain.clone().take(1).chain(short()) {
+                for target in chain.clone().skip(1) {
+                    names.add(target, Some(Alias::Cname(asked.into())), foreign_server);
+                }
+            }
             // From the question to the first name outside the cluster, all stand for the same host.
             let services = chain
                 .clone()
                 .take_while(|name| resolver.service_named(name).is_some());
             for meant in chain.clone().take(services.clone().count() + 1) {
                 for alias in short().chain(services.clone()).filter(|alias| *alias != meant) {
-                    names.add(meant, Some(alias), foreign_server);
+                    names.add(meant, Some(Alias::Local(alias.into())), foreign_server);
                 }
             }
             if names.label.is_none() && foreign_server.is_none() {
@@ -199,14 +204,14 @@ impl PodNames {
 }
 
 impl AddressNames {
-    pub(super) fn add(&mut self, name: &str, alias: Option<&str>, foreign_server: Option<IpAddr>) {
+    pub(super) fn add(&mut self, name: &str, alias: Option<Alias>, foreign_server: Option<IpAddr>) {
         let is_same = |known: &ReceivedName| {
-            *known.name == *name && known.alias.as_deref() == alias && known.foreign_server == foreign_server
+            *known.name == *name && known.alias == alias && known.foreign_server == foreign_server
         };
         if !self.received.iter().any(is_same) {
             self.received.push(ReceivedName {
                 name: name.into(),
-                alias: alias.map(Box::from),
+                alias,
                 foreign_server,
             });
         }

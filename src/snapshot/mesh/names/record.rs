@@ -3,9 +3,11 @@
 //! Nothing expires, because applications ignore TTLs: nginx keeps an address until it is reloaded. An entry leaves only to make room.
 //!
 //! Invariant: each kind of [`Usage`] has room of its own. Endless lookups therefore push out no address that has been called, and a
-//! crawler that calls all that it looks up pushes out none that the application keeps.
+//! crawler that calls all that it looks up pushes out none that the application keeps. A host whose addresses keep changing, as those of an
+//! object store do, makes room with its own old ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,6 +18,8 @@ use tokio::time::Instant;
 /// Greatest number of entries with the same usage, in all and for one address.
 pub(super) const MAX_ENTRIES: usize = 4096;
 const MAX_PER_ADDRESS: usize = 32;
+/// Number of entries that a host can have without being the first to lose some.
+const FAIR_SHARE: usize = 256;
 /// A call that comes this long after the last lookup shows that the application keeps the address.
 const KEPT_AFTER: Duration = Duration::from_mins(1);
 
@@ -51,15 +55,60 @@ pub(super) struct Entry {
 struct Slot {
     entry: Entry,
     received: Instant,
-    /// Its key in [`NameRecord::by_age`].
+    /// When it was last received or called, as a number that no other entry has.
     turn: u64,
+}
+
+/// The entries with one usage. A host is the last name of a lookup, which many buckets or sites may share, and is known by its hash.
+#[derive(Debug, Default)]
+struct Group {
+    by_turn: BTreeMap<u64, IpAddr>,
+    by_host: BTreeSet<(u64, u64)>,
+    sizes: BTreeMap<u64, usize>,
+    /// The hosts that have more than their share.
+    crowding: BTreeSet<u64>,
+}
+
+impl Group {
+    fn host(entry: &Entry) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(entry.lookup.names.last())
+    }
+
+    fn insert(&mut self, entry: &Entry, turn: u64) {
+        let host = Self::host(entry);
+        self.by_turn.insert(turn, entry.address);
+        self.by_host.insert((host, turn));
+        let size = self.sizes.entry(host).or_default();
+        *size += 1;
+        self.crowding.extend((*size > FAIR_SHARE).then_some(host));
+    }
+
+    fn remove(&mut self, entry: &Entry, turn: u64) {
+        let host = Self::host(entry);
+        self.by_turn.remove(&turn);
+        self.by_host.remove(&(host, turn));
+        let size = self.sizes.remove(&host).unwrap_or(1) - 1;
+        self.sizes.extend((size > 0).then_some((host, size)));
+        if size <= FAIR_SHARE {
+            self.crowding.remove(&host);
+        }
+    }
+
+    /// The turn and the address of the entry that leaves next.
+    fn most_dispensable(&self) -> Option<(u64, IpAddr)> {
+        let turn = match self.crowding.iter().max_by_key(|host| self.sizes.get(host)) {
+            Some(host) => &self.by_host.range((*host, 0)..).next()?.1,
+            None => self.by_turn.keys().next()?,
+        };
+        Some((*turn, *self.by_turn.get(turn)?))
+    }
 }
 
 #[derive(Debug, Default)]
 pub(super) struct NameRecord {
     by_address: BTreeMap<IpAddr, Vec<Slot>>,
-    /// For each usage, the address of each entry by the turn in which it was last received or called.
-    by_age: [BTreeMap<u64, IpAddr>; 3],
+    /// By usage.
+    groups: [Group; 3],
     turn: u64,
 }
 
@@ -135,7 +184,7 @@ impl NameRecord {
         if slots.is_empty() {
             self.by_address.remove(&address);
         }
-        self.by_age[slot.entry.usage as usize].remove(&slot.turn);
+        self.groups[slot.entry.usage as usize].remove(&slot.entry, slot.turn);
         Some(slot)
     }
 
@@ -144,7 +193,7 @@ impl NameRecord {
         self.make_room(address, usage);
         self.turn += 1;
         let turn = self.turn;
-        self.by_age[usage as usize].insert(turn, address);
+        self.groups[usage as usize].insert(&entry, turn);
         // Most addresses have a single name, and a vector would begin with room for four.
         let slots = self
             .by_address
@@ -164,11 +213,11 @@ impl NameRecord {
     fn make_room(&mut self, address: IpAddr, usage: Usage) {
         let slots = self.by_address.get(&address).into_iter().flatten();
         let rivals = slots.filter(|slot| slot.entry.usage == usage);
-        let by_age = &self.by_age[usage as usize];
+        let group = &self.groups[usage as usize];
         let oldest = if rivals.clone().count() >= MAX_PER_ADDRESS {
             rivals.map(|slot| (slot.turn, address)).min()
-        } else if by_age.len() >= MAX_ENTRIES {
-            by_age.first_key_value().map(|(turn, address)| (*turn, *address))
+        } else if group.by_turn.len() >= MAX_ENTRIES {
+            group.most_dispensable()
         } else {
             None
         };
@@ -213,7 +262,7 @@ pub(super) mod tests {
         call(&mut record, 3, later);
         let flood = 10..10 + MAX_ENTRIES as u32;
         for number in flood.clone() {
-            record.add(entry("flood", number), later);
+            record.add(entry(&format!("n{number}"), number), later);
         }
         assert_eq!([1, 2, 3].map(|number| names(&record, number).len()), [0, 1, 1]);
         for number in flood {
@@ -221,6 +270,25 @@ pub(super) mod tests {
         }
         assert_eq!([2, 3].map(|number| names(&record, number).len()), [0, 1]);
         assert_eq!(record.entries().len(), MAX_ENTRIES + 1);
+    }
+
+    #[test]
+    fn a_host_with_endless_addresses_pushes_out_only_its_own() {
+        let (mut record, now) = (NameRecord::default(), Instant::now());
+        record.add(entry("unused", 1), now);
+        record.add(entry("called", 2), now);
+        call(&mut record, 2, now);
+        let last = 10 + 3 * MAX_ENTRIES as u32;
+        for number in 10..=last {
+            record.add(entry("store", number), now);
+            if number % 2 == 0 {
+                call(&mut record, number, now);
+            }
+        }
+        record.add(entry("new", 3), now);
+        let found = [1, 2, 3, 10, 11, last - 1, last].map(|number| names(&record, number).len());
+        assert_eq!(found, [1, 1, 1, 0, 0, 1, 1]);
+        assert_eq!(record.entries().len(), 2 * MAX_ENTRIES);
     }
 
     #[test]
