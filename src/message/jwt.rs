@@ -144,7 +144,7 @@ impl IssuerKeys {
         Some(Self {
             current: ArcSwap::from_pointee(KeySet {
                 keys: keys.collect(),
-                verified: VerifiedTokens::default(),
+                verified: VerifiedTokens::of(json),
             }),
             was_replaced: AtomicBool::new(false),
         })
