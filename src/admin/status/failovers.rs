@@ -1,4 +1,4 @@
-//! Samples each cluster with a leader for its [`FailoverWatch`], and lists the failovers in the overview.
+//! Samples each cluster with a leader for its `FailoverWatch`, and lists the failovers in the overview.
 
 use std::cmp::Reverse;
 use std::sync::Arc;

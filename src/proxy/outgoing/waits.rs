@@ -24,11 +24,19 @@ pub(crate) struct Waits {
     /// Until this is set, `wait` is not counted in `metrics`.
     expects_responses: bool,
     wait: Option<Wait>,
-    /// True if the client has begun with a TLS hello or an HTTP request, to which every server responds.
-    has_asked: bool,
-    is_given_up: bool,
+    stage: Stage,
     /// Set on a TLS connection until its first response.
     tickets: Option<Box<TicketWatch>>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    /// The protocol is unknown, so a healthy server may have nothing to say.
+    MayStaySilent,
+    /// The client has given up on such a server.
+    GivenUp,
+    /// The client has begun with a TLS hello or an HTTP request, to which every server responds.
+    MustRespond,
 }
 
 #[derive(Debug, Clone, Copy)]
@@ -49,8 +57,7 @@ impl Waits {
             has_carried: false,
             silent_since: Some(now),
             wait: None,
-            has_asked: false,
-            is_given_up: false,
+            stage: Stage::MayStaySilent,
             tickets: None,
         };
         if waits.metrics.server_speaks_first() {
@@ -77,9 +84,10 @@ impl Waits {
     }
 
     pub(crate) fn client_sent(&mut self, bytes: &[u8], now: Moment) {
-        if !self.has_carried {
-            self.has_asked = bytes.starts_with(&TLS_HELLO) || matches!(Opening::of(bytes), Opening::Http(_));
-            self.expects_responses |= self.has_asked;
+        if !self.has_carried
+            && (bytes.starts_with(&TLS_HELLO) || matches!(Opening::of(bytes), Opening::Http(_)))
+        {
+            (self.stage, self.expects_responses) = (Stage::MustRespond, true);
         }
         if !self.has_carried && bytes.starts_with(&TLS_HELLO) {
             self.tickets = Some(Box::default());
@@ -120,7 +128,9 @@ impl Waits {
         let was_patient = |wait: &mut Wait| now.since(wait.since).max(wait.before) >= FIRST_LOOK;
         self.silent_since = None;
         if self.expects_responses && self.wait.take_if(was_patient).is_some() {
-            self.is_given_up = true;
+            if self.stage == Stage::MayStaySilent {
+                self.stage = Stage::GivenUp;
+            }
             self.metrics.end_wait(WaitEnd::GivenUp);
         }
     }
@@ -129,7 +139,7 @@ impl Waits {
     ///
     /// A server may also close a connection that has long been unused, such as a spare one of a pool, without failing anybody.
     pub(crate) fn server_finished(&mut self, now: Moment) {
-        if std::mem::take(&mut self.is_given_up) && !self.has_asked {
+        if self.stage == Stage::GivenUp {
             self.metrics.count_sign_of_life();
         }
         let (wait, opened) = (self.wait.take(), self.silent_since.take());
