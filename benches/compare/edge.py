@@ -26,22 +26,29 @@ class JsonUpstream(peers.Upstream):
     extra = "    location = /products { default_type application/json; }"
 
 
-class Gzip(Work):
+class Products(Work):
+    """A row whose requests get JSON of this size."""
+
+    size = peers.SMALL
+    traffic = load.Traffic("/products")
+
+    def run(self, bench: Bench) -> dict[str, list[float]]:
+        upstream = JsonUpstream(tools.find("nginx"), bench.directory / f"{self.key}-{self.size}", bench.generator.core)
+        (upstream.directory / "files" / "products").write_bytes(products(self.size))
+        with bench.served_by(upstream):
+            return super().run(bench)
+
+
+class Gzip(Products):
     """nginx uses zlib's level 3, which gives about the same size. HAProxy is left out, because its encoder trades size for speed."""
 
-    key, size = "gzip", 0
+    key = "gzip"
     traffic = load.Traffic("/products", connections=16, headers=("Accept-Encoding: gzip",))
 
     def kinds(self, bench: Bench) -> list[type[peers.Peer]]:
         nginx = peers.Lines(listener="gzip on; gzip_comp_level 3; gzip_types application/json;")
         own = [kind.variant(route="    compression: true") for kind in bench.builds]
         return own + [kind.variant(lines=nginx) for kind in bench.kinds if issubclass(kind, peers.Nginx)]
-
-    def run(self, bench: Bench) -> dict[str, list[float]]:
-        upstream = JsonUpstream(tools.find("nginx"), bench.directory / f"gzip-{self.size}", bench.generator.core)
-        (upstream.directory / "files" / "products").write_bytes(products(self.size))
-        with bench.served_by(upstream):
-            return super().run(bench)
 
 
 class SmallGzip(Gzip):
@@ -60,7 +67,7 @@ def openssl(*arguments: object, content: bytes = b"") -> bytes:
     return subprocess.run(["openssl", *map(str, arguments)], input=content, capture_output=True, check=True).stdout
 
 
-class KnownToken(Work):
+class KnownToken(Products):
     """Of the peers, only HAProxy can verify a token."""
 
     key, title = "jwt", "a JWT with RS256 that was seen before: CPU per request"
@@ -75,11 +82,16 @@ class KnownToken(Work):
         signed = ".".join(encoded(json.dumps(part).encode()) for part in ({"alg": "RS256", "typ": "JWT", "kid": "1"}, claims))
         signature = encoded(openssl("dgst", "-sha256", "-sign", key, content=signed.encode()))
         self.traffic = dataclasses.replace(self.traffic, headers=(f"Authorization: Bearer {signed}.{signature}",))
-        own = f'    allow: {{ jwt: {{ jwks_file: "{keys}", issuer: issuer, audience: shop }} }}'
-        theirs = f"""http-request set-var(txn.now) date()
-    http-request deny unless {{ http_auth_bearer,jwt_verify(RS256,"{public}") -m int 1 }}
-    http-request deny unless {{ http_auth_bearer,jwt_payload_query('$.iss') -m str issuer }}
-    http-request deny unless {{ http_auth_bearer,jwt_payload_query('$.aud') -m str shop }}
-    http-request deny unless {{ http_auth_bearer,jwt_payload_query('$.exp','int'),sub(txn.now) -m int gt 0 }}"""
+        # Other paths stay open for the probe that waits until a proxy has started.
+        jwt = f'{{ jwks_file: "{keys}", issuer: issuer, audience: shop }}'
+        own = peers.Lines(routes=f"- {{ match: {{ path: /products }}, cluster: app, allow: {{ jwt: {jwt} }} }}")
+        checks = [
+            f'jwt_verify(RS256,"{public}") -m int 1',
+            "jwt_payload_query('$.iss') -m str issuer",
+            "jwt_payload_query('$.aud') -m str shop",
+            "jwt_payload_query('$.exp','int'),sub(txn.now) -m int gt 0",
+        ]
+        rules = [f"http-request deny if {{ path /products }} !{{ http_auth_bearer,{check} }}" for check in checks]
+        theirs = "\n    ".join(["http-request set-var(txn.now) date()", *rules])
         haproxies = [kind.variant(lines=peers.Lines(routes=theirs)) for kind in bench.kinds if issubclass(kind, peers.HAProxy)]
-        return [kind.variant(route=own) for kind in bench.builds] + haproxies
+        return [kind.variant(lines=own) for kind in bench.builds] + haproxies
