@@ -255,8 +255,9 @@ async def a_cached_service_hangs_for_writes(lab):
 @incident
 async def a_tcp_service_drops_its_connections(lab):
     use_tcp(lab)
+    lab.cluster["health_check"] = "/"
     yield
-    await respond_with(lab.app, hang_up, MINUTE)
+    await respond_with(lab.app, hang_up, MINUTE + MOMENT)
 
 
 @incident

@@ -135,9 +135,12 @@ async fn lost_lines_of_the_access_log_are_named() {
 
 #[tokio::test]
 async fn a_server_behind_a_tcp_listener_that_accepts_connections_but_no_longer_responds_is_named() {
-    for (cause, title) in [
-        ("hanging", "app is not responding"),
-        ("connections_dropped", "Connections to app are failing"),
+    let check = ", health_check: { path: /, interval: 200ms }";
+    for (cause, state, check) in [
+        ("hanging", "refusing", ""),
+        ("connections_dropped", "rejecting", ""),
+        ("down", "refusing", check),
+        ("hanging", "waiting", check),
     ] {
         let is_broken = Arc::new(AtomicBool::new(false));
         let flag = Arc::clone(&is_broken);
@@ -154,19 +157,21 @@ async fn a_server_behind_a_tcp_listener_that_accepts_connections_but_no_longer_r
             }
         });
         let config = format!(
-            "listeners:\n  web: {{ address: \"127.0.0.1:0\", tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [{}] }}\n",
+            "listeners:\n  web: {{ address: \"127.0.0.1:0\", tcp: {{ cluster: app }} }}\nclusters:\n  app: {{ endpoints: [{}]{check} }}\n",
             upstream.address()
         );
         let proxy = proxy(&config).await;
         assert_eq!(get(proxy.web(), "/").await.status, 200);
         is_broken.store(true, Ordering::SeqCst);
-        let _load = load(&proxy, Duration::from_secs(2));
-        let found = problem(&proxy, cause).await;
-        assert_eq!(
-            (&found["title"], &found["state"]),
-            (&title.into(), &"refusing".into())
-        );
+        // A single client that keeps waiting, as in a pool, is evidence only beside a failed check.
+        let mut pooled = Client::connect(proxy.web()).await;
+        if state == "waiting" {
+            pooled.send("GET / HTTP/1.1\r\nhost: a\r\n\r\n").await;
+        }
+        let _load = (state != "waiting").then(|| load(&proxy, Duration::from_secs(2)));
+        eventually_async(cause, || async { problem(&proxy, cause).await["state"] == state }).await;
         is_broken.store(false, Ordering::SeqCst);
+        drop(pooled);
         becomes_fine(&proxy).await;
     }
 }

@@ -64,9 +64,10 @@ fn advice_on_resets(name: &str) -> String {
     format!("Check the state of {name}, and of any firewall, port forwarder or load balancer in front of it.")
 }
 
+/// A healthy server does the same to scanners, so only a health check can show that this is an outage.
 fn drops_connections(name: &str, count: u64) -> Finding {
-    let title = format!("Connections to {name} are failing");
-    Finding::new("connections_dropped", name, Impact::Refusing, title)
+    let title = format!("{name} is dropping connections");
+    Finding::new("connections_dropped", name, Impact::Rejecting, title)
         .why(format!(
             "It has accepted {} in a row and ended them without sending anything, although it used to respond.",
             counted(count, "connection")

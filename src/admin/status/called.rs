@@ -28,6 +28,8 @@ struct Watch {
     /// The last number of hanging requests, and its time.
     hanging: (u32, Moment),
     drops: Option<Drops>,
+    /// The time of the last response on a TCP connection, and the totals then.
+    responded: Option<(Moment, WaitTotals)>,
 }
 
 /// Connections that a server has ended without sending anything, since its last response to anybody.
@@ -39,6 +41,20 @@ struct Drops {
 }
 
 impl CalledWatches {
+    /// The silence of a cluster that used to respond on TCP connections, and whose clients have tried in vain since. That alone
+    /// proves nothing, but it does mean that accepting their connections is no sign of health.
+    pub(super) fn silence_of(&self, cluster: &str, now: Moment) -> Option<Hang> {
+        let watch = self.0.get(&(cluster.to_owned(), false))?;
+        let ((since, then), waits) = (watch.responded?, watch.waits?);
+        let has_tried = waits.waiting > 0 || waits.begun > then.begun || waits.dropped > then.dropped;
+        (has_tried && now.since(since).as_secs() >= u64::from(PRESENT)).then(|| Hang {
+            since,
+            length: now.since(since),
+            waiting: waits.waiting,
+            given_up: waits.given_up.saturating_sub(then.given_up),
+        })
+    }
+
     /// Samples the counters, and adds the problems to `findings`. To be called once a second. Returns the calls that have just
     /// failed, which the journal needs in order to open a problem and count its damage.
     pub(super) fn add_to(
@@ -120,6 +136,9 @@ impl Watch {
             // A server that has never responded may be one that only receives, such as a collector of logs.
             if waits.responded == 0 {
                 return None;
+            }
+            if activity.has_responded || self.responded.is_none() {
+                self.responded = Some((now, waits));
             }
             let dropped = waits.dropped.saturating_sub(before.dropped);
             self.note_drops(dropped, activity.has_responded, now);

@@ -178,6 +178,15 @@ pub(super) fn gather(agenda: &Agenda, state: &mut BoardState, usage: &Usages) ->
             }
             facts.troubled.push(troubled);
         }
+        if let Some(silence) = state
+            .called
+            .silence_of(&cluster.name, now)
+            .filter(|_| working.is_empty())
+        {
+            facts.succeeds = false;
+            // Clients that wait on open connections make no attempts that could fail.
+            facts.hang = facts.hang.or((silence.waiting > 0).then_some(silence));
+        }
         // A drained zone is the last resort, and the service is not down while it serves.
         let serves = |endpoint: &Endpoint| {
             endpoint.is_in_drained_zone()

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_core::egress::{Call, Denial, Policies};
+use bellwether_core::status::words::listed;
 
 use super::{DirectCall, Mesh};
 
@@ -68,13 +69,18 @@ impl Mesh {
         };
         let is_listed = matches!(denial, Denial::Listed { .. });
         let is_unknown = |shown: &str| names.received.iter().all(|each| *each.name != *shown);
-        let hint = match &names.label {
-            // As when nginx sends the name of its `upstream` block as the `Host`.
-            Some(label) if !is_listed && shown.is_some_and(is_unknown) => {
-                format!("; the pod has received this address for {label}, so a policy must allow both names")
-            }
-            _ if !is_listed && names.received.is_empty() && !self.state.names.sees_answers() => {
+        let hint = match &*names.received {
+            _ if is_listed => String::new(),
+            [] if !self.state.names.sees_answers() => {
                 "; the sidecar does not see this pod's DNS answers, so check its capture rules".to_owned()
+            }
+            // As when nginx sends the name of its `upstream` block as the `Host`.
+            [_, ..] if shown.is_some_and(is_unknown) => {
+                let own = names.received.iter().filter(|each| each.alias.is_none());
+                format!(
+                    "; a policy must allow both the shown name and one of the address's own: {}",
+                    listed(Vec::from_iter(own).iter().map(|each| each.name.to_string()), ", ")
+                )
             }
             _ => String::new(),
         };

@@ -12,7 +12,7 @@ mod journal;
 mod record;
 mod system;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::{IpAddr, UdpSocket};
 use std::path::PathBuf;
@@ -158,11 +158,14 @@ impl PodNames {
             ..AddressNames::default()
         };
         written.iter().for_each(|name| names.add(name, None, None));
+        let mut questions = BTreeSet::new();
         for (lookup, foreign_server) in lookups.iter().zip(foreign) {
             let chain = lookup.names.iter().map(|name| &**name);
             let short = || (chain.clone().take(1)).flat_map(|question| resolver.short_forms(question));
             (chain.clone().chain(short())).for_each(|name| names.add(name, None, foreign_server));
-            for asked in chain.clone().take(1).chain(short()) {
+            // The latest answer says where a name leads, so correcting a CNAME lifts the denial of its former target.
+            let is_latest = questions.insert((lookup.names.first(), foreign_server));
+            for asked in chain.clone().take(1).chain(short()).filter(|_| is_latest) {
                 for target in chain.clone().skip(1) {
                     names.add(target, Some(Alias::Cname(asked.into())), foreign_server);
                 }

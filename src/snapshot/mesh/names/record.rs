@@ -3,8 +3,8 @@
 //! Nothing expires, because applications ignore TTLs: nginx keeps an address until it is reloaded. An entry leaves only to make room.
 //!
 //! Invariant: each kind of [`Usage`] has room of its own. Endless lookups therefore push out no address that has been called, and a
-//! crawler that calls all that it looks up pushes out none that the application keeps. A host whose addresses keep changing, as those of an
-//! object store do, makes room with its own old ones.
+//! crawler that calls all that it looks up pushes out none that the application keeps. Names whose addresses keep changing, as those of an
+//! object store do, make room with their own old ones.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -18,8 +18,10 @@ use tokio::time::Instant;
 /// Greatest number of entries with the same usage, in all and for one address.
 pub(super) const MAX_ENTRIES: usize = 4096;
 const MAX_PER_ADDRESS: usize = 32;
-/// Number of entries that a host can have without being the first to lose some.
-const FAIR_SHARE: usize = 256;
+/// Number of entries that a name can have without being the first to lose some.
+const FAIR_SHARE: usize = 8;
+/// Number of turns for which an entry is too new to leave for that reason, because a single answer can be larger.
+const FRESH_FOR: u64 = 1024;
 /// A call that comes this long after the last lookup shows that the application keeps the address.
 const KEPT_AFTER: Duration = Duration::from_mins(1);
 
@@ -59,48 +61,50 @@ struct Slot {
     turn: u64,
 }
 
-/// The entries with one usage. A host is the last name of a lookup, which many buckets or sites may share, and is known by its hash.
+/// The entries with one usage. Each belongs to the name that was asked for, which is known by its hash.
 #[derive(Debug, Default)]
 struct Group {
     by_turn: BTreeMap<u64, IpAddr>,
-    by_host: BTreeSet<(u64, u64)>,
+    by_name: BTreeSet<(u64, u64)>,
     sizes: BTreeMap<u64, usize>,
-    /// The hosts that have more than their share.
-    crowding: BTreeSet<u64>,
+    /// The names that have more than their share, by their size.
+    crowding: BTreeSet<(usize, u64)>,
 }
 
 impl Group {
-    fn host(entry: &Entry) -> u64 {
-        BuildHasherDefault::<DefaultHasher>::default().hash_one(entry.lookup.names.last())
+    fn name(entry: &Entry) -> u64 {
+        BuildHasherDefault::<DefaultHasher>::default().hash_one(entry.lookup.names.first())
     }
 
     fn insert(&mut self, entry: &Entry, turn: u64) {
-        let host = Self::host(entry);
+        let name = Self::name(entry);
         self.by_turn.insert(turn, entry.address);
-        self.by_host.insert((host, turn));
-        let size = self.sizes.entry(host).or_default();
-        *size += 1;
-        self.crowding.extend((*size > FAIR_SHARE).then_some(host));
+        self.by_name.insert((name, turn));
+        self.resize(name, 1);
     }
 
     fn remove(&mut self, entry: &Entry, turn: u64) {
-        let host = Self::host(entry);
+        let name = Self::name(entry);
         self.by_turn.remove(&turn);
-        self.by_host.remove(&(host, turn));
-        let size = self.sizes.remove(&host).unwrap_or(1) - 1;
-        self.sizes.extend((size > 0).then_some((host, size)));
-        if size <= FAIR_SHARE {
-            self.crowding.remove(&host);
-        }
+        self.by_name.remove(&(name, turn));
+        self.resize(name, -1);
+    }
+
+    fn resize(&mut self, name: u64, change: isize) {
+        let before = self.sizes.remove(&name).unwrap_or(0);
+        let size = before.saturating_add_signed(change);
+        self.sizes.extend((size > 0).then_some((name, size)));
+        self.crowding.remove(&(before, name));
+        self.crowding.extend((size > FAIR_SHARE).then_some((size, name)));
     }
 
     /// The turn and the address of the entry that leaves next.
-    fn most_dispensable(&self) -> Option<(u64, IpAddr)> {
-        let turn = match self.crowding.iter().max_by_key(|host| self.sizes.get(host)) {
-            Some(host) => &self.by_host.range((*host, 0)..).next()?.1,
-            None => self.by_turn.keys().next()?,
-        };
-        Some((*turn, *self.by_turn.get(turn)?))
+    fn most_dispensable(&self, present_turn: u64) -> Option<(u64, IpAddr)> {
+        let largest = self.crowding.iter().rev();
+        let mut oldest = largest.filter_map(|(_, name)| Some(self.by_name.range((*name, 0)..).next()?.1));
+        let turn = oldest.find(|turn| present_turn - turn >= FRESH_FOR);
+        let turn = turn.or_else(|| self.by_turn.keys().next().copied())?;
+        Some((turn, *self.by_turn.get(&turn)?))
     }
 }
 
@@ -217,7 +221,7 @@ impl NameRecord {
         let oldest = if rivals.clone().count() >= MAX_PER_ADDRESS {
             rivals.map(|slot| (slot.turn, address)).min()
         } else if group.by_turn.len() >= MAX_ENTRIES {
-            group.most_dispensable()
+            group.most_dispensable(self.turn)
         } else {
             None
         };
@@ -273,22 +277,26 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn a_host_with_endless_addresses_pushes_out_only_its_own() {
-        let (mut record, now) = (NameRecord::default(), Instant::now());
-        record.add(entry("unused", 1), now);
-        record.add(entry("called", 2), now);
-        call(&mut record, 2, now);
-        let last = 10 + 3 * MAX_ENTRIES as u32;
-        for number in 10..=last {
-            record.add(entry("store", number), now);
-            if number % 2 == 0 {
-                call(&mut record, number, now);
+    fn names_with_endless_addresses_push_out_only_their_own() {
+        for buckets in [1, 30, 300] {
+            let (mut record, now) = (NameRecord::default(), Instant::now());
+            record.add(entry("unused", 1), now);
+            record.add(entry("called", 2), now);
+            call(&mut record, 2, now);
+            let last = 100 + 3 * MAX_ENTRIES as u32;
+            for number in 100..=last {
+                record.add(entry(&format!("b{}", number / 8 % buckets), number), now);
+                if number % 2 == 0 {
+                    call(&mut record, number, now);
+                }
             }
+            for number in 10..60 {
+                record.add(entry("large answer", number), now);
+            }
+            let found = [1, 2, 10, last - 1, last].map(|number| names(&record, number).len());
+            assert_eq!(found, [1; 5], "{buckets}");
+            assert_eq!(record.entries().len(), 2 * MAX_ENTRIES);
         }
-        record.add(entry("new", 3), now);
-        let found = [1, 2, 3, 10, 11, last - 1, last].map(|number| names(&record, number).len());
-        assert_eq!(found, [1, 1, 1, 0, 0, 1, 1]);
-        assert_eq!(record.entries().len(), 2 * MAX_ENTRIES);
     }
 
     #[test]
