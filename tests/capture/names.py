@@ -95,6 +95,13 @@ def a_shown_name_decides_among_the_names_of_a_shared_address(client: Pod, hosts:
         enforce(mesh, client, rules)
         assert reached(client, PAY, "ours.example") == {PAY} and reached(client, PAY, "theirs.example") == {"denied"}
     assert not is_greeted(client, PAY)
+    # A CNAME is denied with its target, until it is corrected.
+    for target, outcome in (("theirs.example", "denied"), ("ours.example", PAY)):
+        server.names["alias.example"] = target
+        look_up(client, CACHE, "alias.example")
+        eventually(lambda outcome=outcome: reached(client, PAY, "alias.example") == {outcome})
+    enforce(mesh, client, "allow: [ours.example]")
+    assert "one of the address's own: alias.example, ours.example" in client.get((PAY, 80), host="backend")[1]
 
 
 @scenario
