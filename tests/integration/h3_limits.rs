@@ -237,23 +237,19 @@ async fn requests_may_wait_at_the_client_as_long_as_it_sends_another() {
 
 #[tokio::test]
 async fn a_request_may_also_wait_behind_an_upload_that_is_not_read() {
-    let upstream = crate::support::h2::H2Upstream::each(|request, respond| async move {
-        let _open = (request, respond);
-        std::future::pending::<()>().await;
-    });
+    let (upstream, site) = (Upstream::stalls(), Site::new());
     let lines = [
         "    timeouts: { headers: 2s }\n",
         "    match: { path: /upload }\n",
-        "    protocol: http2\n",
+        "    limits: { max_in_flight: 1, queue_timeout: 5m }\n",
     ];
-    let site = Site::new();
     let proxy = proxy(&site.config(lines, upstream.address())).await;
     let client = site.connect(proxy.web()).await;
+    let _first = client.raw(&head("POST", "/upload", &[])).await;
+    eventually("the place is taken", || upstream.connections() == 1).await;
     let (mut request, response) = client.raw(b"").await;
-    // Fills the upstream's window.
-    let (mut upload, _response) = client
-        .raw(&[head("POST", "/upload", &[]), frame(0, &vec![0; 1 << 20])].concat())
-        .await;
+    // It waits in the queue, so its first window has room for all that follows. A window that was renewed may have little left.
+    let (mut upload, _response) = client.raw(&head("POST", "/upload", &[])).await;
     for _ in 0..100 {
         soon("room", upload.write_all(&frame(0, &[0; 1000])))
             .await
