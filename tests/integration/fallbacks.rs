@@ -19,6 +19,9 @@ struct Statuses {
     write: u16,
 }
 
+/// Stands for a request that hangs.
+const NO_RESPONSE: u16 = 0;
+
 const WELL: Statuses = Statuses {
     check: 200,
     read: 200,
@@ -57,6 +60,9 @@ impl Site {
                         ("GET", _) => statuses.read,
                         _ => statuses.write,
                     };
+                    if status == NO_RESPONSE {
+                        return peer.reader.rest().await.map(drop);
+                    }
                     peer.answer(&request, status, "", name.as_bytes()).await?;
                 }
                 Ok(())
@@ -286,6 +292,46 @@ async fn the_writes_of_a_dead_canary_go_to_a_separate_fallback_only_if_it_is_kno
         .await;
         assert_eq!(second.writes() > 0, is_used, "{route}");
     }
+}
+
+#[tokio::test]
+async fn reads_do_not_wait_for_a_frozen_cluster_whose_writes_stay_for_a_canary() {
+    let (main, second) = sites();
+    let canary = Site::new("canary", WELL);
+    let route = "weighted_clusters: { main: 1, canary: 1 }, fallback: { cluster: second }";
+    let check = "health_check: { path: /health, interval: 200ms, timeout: 2s }";
+    let config = config(route, (&main, check), (&second, CHECK));
+    let address = canary.upstream.address();
+    let proxy = started(&format!("{config}  canary: {{ endpoints: ['{address}'] }}\n")).await;
+    check_becomes(&proxy, "second", true).await;
+    main.set(Statuses {
+        check: NO_RESPONSE,
+        read: NO_RESPONSE,
+        write: 500,
+    });
+    check_becomes(&proxy, "main", false).await;
+    let is_read_by = async |site: &str| get(proxy.web(), "/orders").await.text() == site;
+    eventually_async("a read goes to the fallback", || is_read_by("second")).await;
+    let reached_main = main.upstream.received();
+    assert!(reached_main.iter().all(|request| request.target == "/health"));
+    eventually_async("a write fails", || async {
+        write(&proxy, "POST").await.status == 500
+    })
+    .await;
+
+    // A server that is only too busy for its check keeps the reads together with the writes that it serves.
+    main.set(Statuses {
+        check: NO_RESPONSE,
+        ..WELL
+    });
+    eventually_async("a write is served", || async {
+        write(&proxy, "POST").await.text() == "main"
+    })
+    .await;
+    for _ in 0..20 {
+        assert!(!is_read_by("second").await);
+    }
+    assert_eq!(second.writes(), 0);
 }
 
 #[tokio::test]

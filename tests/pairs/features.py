@@ -32,6 +32,10 @@ class Feature:
         """Whether refusing this request was its purpose."""
         return False
 
+    def withholds(self, group, cell):
+        """Whether its purpose is to keep a whole group from what another feature of the cell would have done for it."""
+        return False
+
     def outlasts_drain(self, call):
         """Whether the manual lets this request reach a drained endpoint."""
         return False
@@ -83,6 +87,10 @@ class Canary(Feature):
         # While the main cluster is down, its share goes to a spare. No proxy could bring those writes to a canary with other data.
         site.add("canary", "canary").sees_every_write = True
         site.weights |= {MAIN: 80, "canary": 20}
+
+    def withholds(self, group, cell):
+        # While the canary serves, a second site must not get writes that the canary would not find.
+        return group == "saves" and Fallback.name in cell.feature_names and cell.fault_name in ("down", "hanging", "sick")
 
 
 class BlueGreen(Feature):

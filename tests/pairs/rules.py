@@ -50,7 +50,7 @@ def not_worse(cell, record, baselines):
             lost, visits = losses(cell, record, group)
             # What the baseline refuses on purpose is still not served, so it counts as lost there.
             lost_without, visits_without = losses(other._replace(feature_names=()), baseline, group)
-            if not visits:
+            if not visits or any(each.name == added and each.withholds(group, cell) for each in cell.features):
                 continue
             share = (lost + lost_without) / (visits + visits_without)
             chance = TOLERATED + 1.5 * math.sqrt(2 * visits * share * (1 - share))

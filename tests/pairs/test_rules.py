@@ -59,6 +59,16 @@ class NotWorse(unittest.TestCase):
         self.assertEqual(broken("limit/frozen", failing(2, reason="queue_timeout", busy=Limit.SLOTS), plain), [])
         self.assertEqual(broken("limit/frozen", failing(2, reason="queue_timeout", busy=0), plain), ["worse:limit"])
 
+    def test_a_canary_may_keep_writes_from_a_fallback_but_not_reads(self):
+        alone = {"fallback/hanging": visits()}
+        self.assertEqual(broken("fallback+canary/hanging", failing(2), alone), ["worse:canary"])
+        refused, served = visits(), visits()
+        for second in range(DURATION):
+            add(refused, "saves", "POST", second, status=503)
+            add(served, "saves", "POST", second)
+        self.assertNotIn("worse:canary", broken("fallback+canary/hanging", refused, {"fallback/hanging": served}))
+        self.assertIn("worse:canary", broken("backup+canary/hanging", refused, {"backup/hanging": served}))
+
     def test_a_proxy_that_fails_everywhere_does_not_pass(self):
         self.assertEqual(broken("plain/none", visits()), [])
         self.assertEqual(broken("plain/none", failing(1)), ["worse:proxy"])

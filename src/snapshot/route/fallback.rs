@@ -167,11 +167,26 @@ impl Snapshot {
 
     /// The fallback cluster that gets the route's requests for the cluster `from` without an attempt there, and the reason for that.
     pub fn diversion(&self, route: &Route, from: ClusterId) -> Option<(&Arc<Cluster>, DiversionGrounds)> {
+        (self.healthier_fallback(route, from)).filter(|_| !self.would_split(route, from))
+    }
+
+    /// True if the fallback cluster gets at least the reads for `from`, which would only wait there. A read may leave although the
+    /// writes have to stay, because it would end at the fallback anyway.
+    pub fn diverts_reads(&self, route: &Route, from: ClusterId) -> bool {
+        self.healthier_fallback(route, from).is_some()
+            && (self.cluster(from)).is_some_and(|main| main.state.diversion.is_silent())
+    }
+
+    fn healthier_fallback(
+        &self,
+        route: &Route,
+        from: ClusterId,
+    ) -> Option<(&Arc<Cluster>, DiversionGrounds)> {
         let main = self.cluster(from)?;
         let grounds = main.diversion_grounds()?;
         // Copied writes do not take the way of other requests, and reads have to stay with them.
         let is_replicated = matches!(route.action, Action::Forward(Target::Replicated(_)));
-        if is_replicated || self.is_held_open(route, Some(from), None) || self.would_split(route, from) {
+        if is_replicated || self.is_held_open(route, Some(from), None) {
             return None;
         }
         let fallback = self.healthy_fallback(route, Reason::NoEndpoint)?;
