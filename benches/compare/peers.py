@@ -85,6 +85,13 @@ class Peer:
     sidecar: Literal["inbound", "outbound"] | None = None
     workers = 1
     lines = Lines()
+    #: Routes for the hosts `s0.test` and so on, each with a cluster of one endpoint. Envoy is not configured for them.
+    further_routes = 0
+
+    @classmethod
+    def family(cls) -> type["Peer"]:
+        """The class of which this is a variant."""
+        return cls.__mro__[cls.__mro__.index(Peer) - 1]
 
     @classmethod
     def has_http3(cls) -> bool:
@@ -125,6 +132,9 @@ class Peer:
         self.write(True)
         self.process.signal(self.reload_signal)
 
+    def check_command(self) -> list[str]:
+        raise NotImplementedError
+
     def write(self, reloadable):
         """Writes the configuration; each time a little different, so that a reload has something to do."""
         self.generation = getattr(self, "generation", 0) + 1
@@ -146,8 +156,8 @@ class Peer:
 class Bellwether(Peer):
     name = "bellwether"
     file = "bellwether.yaml"
-    #: Routes for the hosts `s0.test` and so on, each with a cluster of one endpoint.
-    further_routes = 0
+    #: Lines with further clusters.
+    clusters = ""
     #: The port of a collector of traces.
     collector: int | None = None
     #: Lines for the route and for the cluster, besides the defaults.
@@ -187,7 +197,7 @@ routes:
 {edit}
 {self.route}
 clusters:
-{clusters}  app:
+{clusters}{self.clusters}  app:
     health_check: {check if self.checks else "off"}
     {f"tls: {{ {authority}, {pem} }}" if self.sidecar == "outbound" else ""}
     {self.lines.cluster}
@@ -203,6 +213,9 @@ runtime: {{ worker_threads: {self.workers}, overload: {{ mode: {overload} }} }}
 
     def command(self, reloadable):
         return [self.binary, "run", "-c", str(self.path)]
+
+    def check_command(self) -> list[str]:
+        return [self.binary, "check", "-c", str(self.path)]
 
 
 #: What is on by default or costs something on every request, by the lines that change it: of the route, of the cluster.
@@ -298,6 +311,7 @@ frontend web
     {self.lines.routes}
     {self.LOG if self.logs else ""}
     default_backend app
+{self.further_sections() if self.further_routes else ""}
 backend app
     balance roundrobin
     {check}
@@ -308,6 +322,20 @@ backend app
 
     def command(self, reloadable):
         return [self.binary, "-f", str(self.path), "-W" if reloadable else "-db"]
+
+    def check_command(self) -> list[str]:
+        return [self.binary, "-c", "-f", str(self.path)]
+
+    def further_sections(self) -> str:
+        """Continues the frontend. A backend is found by its name, which is quicker than any list of rules."""
+        backends = "".join(f"backend s{n}.test\n    server s 127.0.0.1:{self.upstreams[0]}\n" for n in range(self.further_routes))
+        return f"""    use_backend %[req.hdr(host)]
+    http-response set-header x-generation {self.generation}
+frontend admin
+    bind 127.0.0.1:{self.ports.admin}
+    http-request use-service prometheus-exporter if {{ path /metrics }}
+    stats uri /stats
+{backends}"""
 
 
 class Nginx(Peer):
@@ -386,11 +414,21 @@ http {{
     {self.lines.routes}
     location / {{ {"grpc_pass" if self.to_http2 else "proxy_pass"} {scheme}://app; }}
   }}
+  {self.further_servers() if self.further_routes else ""}
 }}
 """
 
     def command(self, reloadable):
         return [self.binary, "-p", str(self.directory), "-c", str(self.path)]
+
+    def check_command(self) -> list[str]:
+        return [*self.command(False), "-t"]
+
+    def further_servers(self) -> str:
+        """One server finds the upstream by its name, because nginx takes seconds for thousands of `server` blocks."""
+        upstreams = "".join(f"upstream s{n}.test {{ server 127.0.0.1:{self.upstreams[0]}; }}\n" for n in range(self.further_routes))
+        server = f"server {{ listen 127.0.0.1:{self.ports.http}; server_name ~^s[0-9]+.test$; location / {{ proxy_pass http://$host; }} }}"
+        return f"add_header x-generation {self.generation};\n{upstreams}{server}"
 
 
 class Envoy(Peer):
@@ -526,6 +564,7 @@ http {{
     root {self.directory}/files;
     location = / {{ return 200 "{'x' * SMALL}"; }}
     location = /healthz {{ return 200 "ok"; }}
+    location = /closing {{ keepalive_timeout 0; return 200 "ok"; }}
     location = /large {{ }}
 {self.extra}
     location = /upload {{

@@ -1,17 +1,20 @@
 """The rows of the table, in its order. Rows that share a key are selected together."""
 
+import commands
 import content
 import counts
 import cpu
 import delays
 import distance
 import edge
+import features
 import isolation
 import leader
 import pools
 import quiet
 import scale
 import sizes
+import streams
 
 ALL = [
     cpu.KeepAlive,
@@ -72,7 +75,20 @@ ALL = [
     quiet.WakeUps,
     edge.SmallGzip,
     edge.LargeGzip,
+    features.Zstandard,
     edge.KnownToken,
+    features.Password,
+    features.ForwardAuth,
+    features.Rewrite,
+    features.RateLimit,
+    features.Cors,
+    features.Mirror,
+    features.Logged,
+    streams.SmallChunks,
+    streams.Events,
+    streams.SmallMessages,
+    streams.LargeMessages,
+    commands.Commands,
     content.SmallFile,
     content.MediumFile,
     content.FileOverTls,

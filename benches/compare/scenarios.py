@@ -60,7 +60,7 @@ class Bench:
                 peer.stop()
 
     @contextlib.contextmanager
-    def served_by(self, upstream: peers.Upstream | peers.Http2Upstream | load.Apart) -> Iterator[None]:
+    def served_by(self, upstream: peers.Upstream | peers.Http2Upstream | load.ThreadedService) -> Iterator[None]:
         """Another upstream for the peers that start meanwhile; it is stopped at the end."""
         usual, self.upstream = self.upstream, upstream
         try:
