@@ -309,7 +309,11 @@ async fn reads_do_not_wait_for_a_frozen_cluster_whose_writes_stay_for_a_canary()
         read: NO_RESPONSE,
         write: 500,
     });
-    check_becomes(&proxy, "main", false).await;
+    eventually_async("the check times out", || async {
+        let labels = [("cluster", "main"), ("state", "check_failed")];
+        proxy.metrics().await.sum("bellwether_endpoints", &labels) > 0.0
+    })
+    .await;
     let is_read_by = async |site: &str| get(proxy.web(), "/orders").await.text() == site;
     eventually_async("a read goes to the fallback", || is_read_by("second")).await;
     let reached_main = main.upstream.received();
