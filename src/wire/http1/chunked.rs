@@ -1,4 +1,4 @@
-//! Chunked bodies (RFC 9112 §7.1): data is split off the read buffer without a copy, everything else is validated and dropped.
+//! Chunked bodies (RFC 9112 §7.1): large data is split off the read buffer without a copy, everything else is validated and dropped.
 //!
 //! Request smuggling often uses the size line, because parsers differ in what they skip there. This parser skips nothing: hex
 //! digits, then CRLF or an extension; an extension is text up to CRLF, has a length limit and is never forwarded. Blanks after
@@ -14,6 +14,12 @@ use http::{HeaderMap, HeaderName, header};
 
 use super::head::HeadError;
 use super::scan;
+
+/// Length from which passing a chunk on by itself is cheaper than copying it.
+const JOINED_BELOW: usize = 2 * 1024;
+const MOST_JOINED: usize = 64 * 1024;
+/// What follows the last data of a body without trailers.
+pub(super) const USUAL_END: &[u8] = b"\r\n0\r\n\r\n";
 
 /// Limits on what is read without getting any data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,8 +146,7 @@ impl ChunkedDecoder {
         }
     }
 
-    /// True if [`ChunkedData::End`] has been returned.
-    #[cfg(test)]
+    /// True if the whole body has been taken. That may be so as soon as its last data has been returned.
     pub(crate) fn is_done(&self) -> bool {
         self.state == ChunkedState::Done
     }
@@ -181,7 +186,13 @@ impl ChunkedDecoder {
                     } else {
                         ChunkedState::Data(left)
                     };
-                    return Ok(Some(ChunkedData::Data(buf.split_to(take).freeze())));
+                    let data = take_joined(buf, take);
+                    // An end that is known with the last data leaves in the same packet.
+                    if buf.starts_with(USUAL_END) {
+                        buf.advance(USUAL_END.len());
+                        self.state = ChunkedState::Done;
+                    }
+                    return Ok(Some(ChunkedData::Data(data)));
                 }
                 ChunkedState::AfterData => match &buf[..] {
                     [] | b"\r" => return Ok(None),
@@ -309,6 +320,42 @@ impl ChunkedDecoder {
     }
 }
 
+/// Takes `length` bytes of data. Small chunks that have arrived together are joined, because each piece has a cost at every later
+/// stage. `buf` is left at the end of the last data, either way.
+fn take_joined(buf: &mut BytesMut, length: usize) -> Bytes {
+    let (first, mut rest) = buf.split_at(length);
+    if length >= JOINED_BELOW || small_chunk(rest).is_none() {
+        return buf.split_to(length).freeze();
+    }
+    let mut joined = Vec::with_capacity(buf.len().min(MOST_JOINED));
+    joined.extend_from_slice(first);
+    while let Some((data, after)) = small_chunk(rest)
+        && joined.len() + data.len() <= MOST_JOINED
+    {
+        joined.extend_from_slice(data);
+        rest = after;
+    }
+    buf.advance(buf.len() - rest.len());
+    joined.into()
+}
+
+/// Splits off the data of the next chunk, if that is small, complete and written in the plainest way. `bytes` begin where the data
+/// of the last one ends. Whatever else may follow is for the decoder to judge.
+#[inline]
+fn small_chunk(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    let line = bytes.strip_prefix(b"\r\n")?;
+    let digits = line
+        .iter()
+        .take(3)
+        .map_while(|byte| char::from(*byte).to_digit(16));
+    let (count, size) = digits.fold((0, 0), |(count, size), digit| {
+        (count + 1, size * 16 + digit as usize)
+    });
+    let data = line[count..].strip_prefix(b"\r\n")?;
+    data.split_at_checked(size)
+        .filter(|_| (1..JOINED_BELOW).contains(&size))
+}
+
 /// True if a field is forbidden in a trailer section (RFC 9110 §6.5.1): it belongs to framing, routing, authentication or
 /// control, it describes a message that is already half processed, or only this proxy writes it. Of the fields about content,
 /// only the digest cannot be known earlier (RFC 9530 §2).
@@ -401,6 +448,33 @@ mod tests {
         assert_eq!(&data[..], b"abc");
         assert!(range.contains(&data.as_ptr()));
         assert_eq!(decoder.decode(&mut buf), Ok(None));
+    }
+
+    #[test]
+    fn small_chunks_come_as_one_piece_and_before_an_error_behind_them() {
+        let large = "x".repeat(JOINED_BELOW);
+        let mut decoder = ChunkedDecoder::new(ChunkedLimits::default());
+        let body = format!("1\r\na\r\n2\r\nbc\r\n800\r\n{large}\r\n1\r\nd\r\n1\r\ne\r\n1 \r\nf\r\n");
+        let mut buf = BytesMut::from(&*body);
+        for piece in ["abc", &large, "de"] {
+            let expected = ChunkedData::Data(piece.to_owned().into());
+            assert_eq!(decoder.decode(&mut buf), Ok(Some(expected)));
+        }
+        assert_eq!(decoder.decode(&mut buf), Err(ChunkError::BadSize));
+    }
+
+    #[test]
+    fn an_end_that_has_arrived_is_known_with_the_last_data() {
+        for (body, is_done) in [
+            ("1\r\na\r\n0\r\n\r\n", true),
+            ("1\r\na\r\n0\r\n\r", false),
+            ("1\r\na\r\n0\r\nx: y\r\n\r\n", false),
+            ("9\r\na\r\n0\r\n\r\n", false),
+        ] {
+            let mut decoder = ChunkedDecoder::new(ChunkedLimits::default());
+            decoder.decode(&mut BytesMut::from(body)).unwrap();
+            assert_eq!(decoder.is_done(), is_done, "{body:?}");
+        }
     }
 
     #[test]

@@ -136,7 +136,12 @@ impl BodyDecoder {
         };
         match decoder.decode(input) {
             Ok(None) => Ok(None),
-            Ok(Some(chunked::ChunkedData::Data(data))) => Ok(Some(Frame::data(data))),
+            Ok(Some(chunked::ChunkedData::Data(data))) => {
+                if decoder.is_done() {
+                    *self = Self::Done;
+                }
+                Ok(Some(Frame::data(data)))
+            }
             Ok(Some(chunked::ChunkedData::End(trailers))) => {
                 // A forbidden trailer is either a mistake or an attempt at request smuggling.
                 *self = if decoder.dropped_trailers() > 0 {
