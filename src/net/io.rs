@@ -345,13 +345,21 @@ impl Io {
     /// Sends a few bytes to a TCP socket that has room; none if it has to be polled. This skips tokio's budget, which reads use up
     /// anyway, and libc's points of cancellation. Long writes are left to tokio, which saves a call when they fill the socket.
     #[inline]
-    fn send_short(&self, bytes: &[u8]) -> Option<io::Result<usize>> {
+    fn send_short(&self, bytes: &[u8], flags: SendFlags) -> Option<io::Result<usize>> {
         const SHORT: usize = 8 << 10;
         let stream = self.as_tcp().filter(|_| bytes.len() <= SHORT)?;
-        let send = || Ok(rustix::net::send(stream, bytes, SendFlags::NOSIGNAL)?);
+        let send = || Ok(rustix::net::send(stream, bytes, flags | SendFlags::NOSIGNAL)?);
         match stream.try_io(Interest::WRITABLE, send) {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => None,
             sent => Some(sent),
+        }
+    }
+
+    /// Writes bytes that may wait in the kernel for the next write, so that both leave in one packet. That write has to follow at once.
+    pub fn poll_write_before_more(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.send_short(bytes, SendFlags::MORE) {
+            Some(result) => self.written(Poll::Ready(result)),
+            None => Pin::new(self).poll_write(cx, bytes),
         }
     }
 
@@ -493,7 +501,7 @@ macro_rules! forward {
 impl AsyncWrite for Io {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        let result = match this.send_short(buf) {
+        let result = match this.send_short(buf, SendFlags::empty()) {
             Some(result) => Poll::Ready(result),
             None => forward!(this, stream => stream.poll_write(cx, buf), Poll::Ready(Err(gone()))),
         };

@@ -4,8 +4,9 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::ffi::OsString;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -23,7 +24,8 @@ const AT_ONCE: usize = 8;
 const WARN_EVERY: Duration = Duration::from_secs(10);
 
 thread_local! {
-    static QUEUES: RefCell<HashMap<PathBuf, Disk>> = RefCell::default();
+    /// By the text of the path, because a `Path` is hashed and compared component by component.
+    static QUEUES: RefCell<HashMap<OsString, Disk>> = RefCell::default();
     static WARNED: Cell<Option<Moment>> = const { Cell::new(None) };
 }
 
@@ -33,6 +35,7 @@ pub(crate) struct Disk(Arc<Semaphore>);
 
 impl Disk {
     pub(crate) fn of(folder: &Path) -> Self {
+        let folder = folder.as_os_str();
         QUEUES.with_borrow_mut(|queues| {
             queues.get(folder).cloned().unwrap_or_else(|| {
                 queues.retain(|_, queue| Arc::strong_count(&queue.0) > 1);

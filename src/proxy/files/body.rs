@@ -24,6 +24,8 @@ pub(crate) struct FileBody {
     reading: Option<DiskCall<(OpenFile, Bytes)>>,
     unsent: Range<u64>,
     sent_in_turn: usize,
+    /// True until bytes have been passed on. The lookup has just read the first one.
+    is_at_start: bool,
 }
 
 impl FileBody {
@@ -34,6 +36,7 @@ impl FileBody {
             reading: None,
             unsent,
             sent_in_turn: 0,
+            is_at_start: true,
         }
     }
 
@@ -45,7 +48,7 @@ impl FileBody {
     /// The next bytes without a copy; none if [`Self::poll_piece`] has to be asked.
     pub(crate) fn splice(&mut self, now: Moment) -> Option<Spliced> {
         let file = self.file.as_ref().filter(|_| self.sent_in_turn < TURN)?;
-        let spliced = file.splice(self.unsent.clone(), now)?;
+        let spliced = file.splice(self.unsent.clone(), self.is_at_start, now)?;
         self.advance(spliced.len());
         Some(spliced)
     }
@@ -82,6 +85,7 @@ impl FileBody {
     const fn advance(&mut self, bytes: usize) {
         self.unsent.start += bytes as u64;
         self.sent_in_turn += bytes;
+        self.is_at_start = false;
     }
 }
 

@@ -1,5 +1,6 @@
 //! An open file: its version and its bytes. It ends at the length that it had when it was opened.
 
+use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::ops::Range;
@@ -97,11 +98,11 @@ impl OpenFile {
             0 => self.identity,
             nanos => nanos.into(),
         };
-        Ok(format!(
-            "\"{:x}.{version:08x}-{:x}\"",
-            self.modified.as_secs(),
-            self.length
-        ))
+        // With its room, the text is not moved as it grows. Writing to it cannot fail.
+        let mut tag = String::with_capacity(48);
+        let (seconds, length) = (self.modified.as_secs(), self.length);
+        _ = write!(tag, "\"{seconds:x}.{version:08x}-{length:x}\"");
+        Ok(tag)
     }
 
     fn hash(&self, access: Access) -> io::Result<u64> {
@@ -155,20 +156,20 @@ impl OpenFile {
         is_read.then_some(()).ok_or_else(|| ErrorKind::WouldBlock.into())
     }
 
-    /// Takes the start of `part` without a copy, if it is in the page cache.
-    pub(super) fn splice(&self, part: Range<u64>, now: Moment) -> Option<Spliced> {
+    /// Takes the start of `part` without a copy, if it is in the page cache. `has_start` says that its first byte has just been read.
+    pub(super) fn splice(&self, part: Range<u64>, has_start: bool, now: Moment) -> Option<Spliced> {
+        let is_cached = |taken| self.is_cached(taken, has_start, now);
         match self.medium {
-            Medium::Disk => Spliced::read_file(self.file.as_fd(), part, |taken| self.is_cached(taken, now)),
+            Medium::Disk => Spliced::read_file(self.file.as_fd(), part, is_cached),
             Medium::Memory => Spliced::read_file(self.file.as_fd(), part, |_| true),
             Medium::Other => None,
         }
     }
 
     /// `splice` cannot be told not to wait, and `cachestat` and `mincore` need `unsafe`. So the part is read once in
-    /// [`STAYS_CACHED`]. In between, its two ends show whether the cache was dropped.
-    fn is_cached(&self, part: Range<u64>, now: Moment) -> bool {
-        let has_byte = |offset| self.fill(&mut [0], offset, Access::Cached).is_ok();
-        if !has_byte(part.start) || !has_byte(part.end - 1) {
+    /// [`STAYS_CACHED`]. In between, its first byte shows whether the cache was dropped.
+    fn is_cached(&self, part: Range<u64>, has_start: bool, now: Moment) -> bool {
+        if !has_start && self.fill(&mut [0], part.start, Access::Cached).is_err() {
             return false;
         }
         let key = memo::key([self.identity, part.start, part.end]);
@@ -185,8 +186,9 @@ impl OpenFile {
         is_cached
     }
 
-    /// False if closing may ask a server, or free the blocks of a file that has been deleted.
+    /// False if closing may ask a server, or free the blocks of a large file that has been deleted.
     pub(super) fn closes_at_once(&self) -> bool {
-        self.medium != Medium::Other && self.file.metadata().is_ok_and(|facts| facts.nlink() > 0)
+        self.medium != Medium::Other
+            && (self.length <= PIECE || self.file.metadata().is_ok_and(|facts| facts.nlink() > 0))
     }
 }

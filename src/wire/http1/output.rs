@@ -8,6 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use http::HeaderMap;
 use tokio::io::AsyncWrite;
 
+use super::chunked::USUAL_END;
 use super::encode;
 use super::head::Framing;
 use crate::{BodyError, Content};
@@ -16,6 +17,9 @@ use bellwether_net::splice::{SPLICE_FROM, Spliced};
 
 /// Data of this size or less is copied behind the head or the chunk prefix, so that one system call sends both.
 const COPY_BELOW: usize = 8 * 1024;
+
+/// Spliced content of this size or less leaves together with its head. For longer content, that costs more than it saves.
+const SHARES_PACKET: usize = 128 * 1024;
 
 /// Progress of a body that is being sent.
 #[derive(Debug)]
@@ -82,6 +86,10 @@ impl BodyWriter {
                     Ok(data) => {
                         self.count(data.len())?;
                         output.push_data(data, is_chunked);
+                        // Nothing can be appended behind a large chunk, so the end would need a write of its own.
+                        if !output.tail.is_empty() && body.is_end_stream() {
+                            (output.tail, self.rest) = (USUAL_END, Framing::None);
+                        }
                     }
                     Err(frame) if is_chunked => self.end(output, frame.trailers_ref())?,
                     // Only chunks can carry trailers.
@@ -188,7 +196,9 @@ impl Output {
     /// Writes everything to `io` and flushes it.
     pub(super) fn poll_flush(&mut self, cx: &mut Context<'_>, io: &mut Io) -> Poll<io::Result<()>> {
         while !self.flat.is_empty() || !self.chunk.is_empty() || !self.tail.is_empty() {
-            let count = if self.chunk.is_empty() && self.tail.is_empty() {
+            let count = if (1..=SHARES_PACKET).contains(&self.spliced.len()) {
+                ready!(io.poll_write_before_more(cx, &self.flat))?
+            } else if self.chunk.is_empty() && self.tail.is_empty() {
                 ready!(Pin::new(&mut *io).poll_write(cx, &self.flat))?
             } else {
                 let slices = [
