@@ -7,16 +7,26 @@ use bytes::BytesMut;
 use http::{HeaderName, HeaderValue};
 
 use crate::flags::HeaderFlags;
+use crate::map::SourceMap;
 use crate::value::{AsValue, ValueRef};
 
 /// Headers of one message, in their order. Names are compared without regard to case.
-#[derive(Clone, Default)]
+#[derive(Default)]
 pub struct Headers {
     /// Lines, including removed ones.
     pub(crate) text: Vec<u8>,
     pub(crate) places: Vec<LinePlace>,
     /// Kinds of the listed lines.
     pub(crate) flags: HeaderFlags,
+    /// The map that the first lines were made from, if it is likely to be needed again.
+    pub(crate) source: Option<Box<SourceMap>>,
+}
+
+/// A copy may be kept for long, so it gets no source, whose values would keep a connection's read buffer alive.
+impl Clone for Headers {
+    fn clone(&self) -> Self {
+        self.clone_with_room(0, 0)
+    }
 }
 
 /// Offsets of one line.
@@ -103,6 +113,7 @@ impl Headers {
             text: Vec::new(),
             places: Vec::new(),
             flags: HeaderFlags::NONE,
+            source: None,
         }
     }
 
@@ -113,6 +124,7 @@ impl Headers {
             text: Vec::with_capacity(bytes),
             places: Vec::with_capacity(lines),
             flags: HeaderFlags::NONE,
+            source: None,
         }
     }
 

@@ -32,14 +32,48 @@ impl From<&HeaderMap> for Headers {
     }
 }
 
+/// A map, and the length of the text that its entries became.
+pub(crate) struct SourceMap {
+    map: HeaderMap,
+    text_end: usize,
+}
+
 impl Headers {
+    /// Converts a map, and keeps it for [`Headers::into_map`]. That saves building it again if lines are only added meanwhile.
+    pub fn keeping(map: HeaderMap) -> Self {
+        let mut headers = Self::from(&map);
+        let is_trimmed = |value: &HeaderValue| trim(value.as_bytes()).len() == value.len();
+        if map.values().all(is_trimmed) {
+            let text_end = headers.text.len();
+            headers.source = Some(Box::new(SourceMap { map, text_end }));
+        }
+        headers
+    }
+
     /// Converts to a map, which has its names in lower case and groups equal ones.
     pub fn to_map(&self) -> HeaderMap {
         self.clone().into_map()
     }
 
     /// Like [`Headers::to_map`], without a copy.
-    pub fn into_map(self) -> HeaderMap {
+    pub fn into_map(mut self) -> HeaderMap {
+        // A line that was set or added lies behind the original text, so the original ones are all there if they fill their places.
+        if let Some(source) = self.source.take()
+            && let Some((first, added)) = self.places.split_at_checked(source.map.len())
+            && first.iter().all(|place| place.end <= source.text_end)
+        {
+            let mut map = source.map;
+            if !added.is_empty() {
+                fill(
+                    &mut map,
+                    &self.text.into(),
+                    added,
+                    HeaderFlags::NONE,
+                    HeaderFlags::NONE,
+                );
+            }
+            return map;
+        }
         let mut map = HeaderMap::with_capacity(self.len());
         fill(
             &mut map,

@@ -189,4 +189,20 @@ proptest! {
             prop_assert_eq!(&parsed(&written(&headers)).unwrap(), &headers);
         }
     }
+
+    #[test]
+    fn a_kept_map_shows_every_edit(edits in prop::collection::vec((0..3, 0..4_usize), 0..4), value in " ?b") {
+        let name = |number: usize| HeaderName::from_static(["date", "x-a", "x-b", "via"][number]);
+        let lines = [(0, "1"), (1, "a"), (1, &*value), (2, "c")];
+        let map = lines.iter().map(|(number, value)| (name(*number), HeaderValue::try_from(*value).unwrap()));
+        let mut headers = Headers::keeping(map.collect());
+        for (edit, number) in edits {
+            match edit {
+                0 => headers.remove(name(number)),
+                1 => headers.insert(name(number), HeaderValue::from_static("set")),
+                _ => headers.append(name(number), HeaderValue::from_static("added")),
+            }
+        }
+        prop_assert_eq!(headers.to_map(), headers.into_map());
+    }
 }

@@ -19,7 +19,7 @@ use bellwether_headers::Headers;
 use bytes::Bytes;
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{Reason, SendStream};
-use http::{Request, StatusCode};
+use http::{Request, StatusCode, header};
 use http_body::{Body, Frame, SizeHint};
 
 use super::driver::{ConnectionState, Driver};
@@ -325,7 +325,13 @@ impl<B: Body<Data = Bytes, Error = BodyError> + Unpin> Http2Exchange<B> {
             Poll::Ready(Ok(response)) => {
                 self.response = None;
                 let (parts, recv) = response.into_parts();
-                let (parts, inflow) = (ResponseParts::from(parts), &self.state.inflow);
+                // The map keeps a read buffer alive, which a stream that waits for hours should not do.
+                let headers = match parts.headers.contains_key(header::CONTENT_LENGTH) {
+                    true => Headers::keeping(parts.headers),
+                    false => Headers::from(&parts.headers),
+                };
+                let status = parts.status;
+                let (parts, inflow) = (ResponseParts { status, headers }, &self.state.inflow);
                 if parts.headers.size_hint() > HEADER_LIST as usize {
                     return Poll::Ready(Err(ExchangeError::Protocol("head_too_large")));
                 }
