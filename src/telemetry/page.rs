@@ -6,7 +6,7 @@
 //! because people read this with `curl` too.
 
 use std::collections::BTreeMap;
-use std::fmt::{Display, Write as _};
+use std::fmt::Write as _;
 use std::ops::Range;
 
 use metrics::{Key, Label as KeyLabel, Level as LogLevel, Metadata, Recorder as _};
@@ -30,6 +30,25 @@ pub(crate) enum Pass {
     Family(usize),
 }
 
+/// The value of a series.
+#[derive(Clone, Copy)]
+enum Sample {
+    Count(u64),
+    Real(f64),
+}
+
+impl Sample {
+    fn push_to(self, text: &mut String) {
+        match self {
+            Self::Count(count) => text.push_str(itoa::Buffer::new().format(count)),
+            // Most gauges are 0, and formatting a float is slow.
+            Self::Real(0.0) => text.push('0'),
+            // Writing into a String cannot fail.
+            Self::Real(real) => _ = write!(text, "{real}"),
+        }
+    }
+}
+
 /// A scrape being collected.
 pub(crate) struct Scrape {
     pub(crate) pass: Pass,
@@ -45,7 +64,7 @@ pub(crate) struct Scrape {
     constant: Vec<(String, String)>,
     /// Lines of each metric, by its index.
     samples: Vec<String>,
-    /// The label `le` of each bucket, by the index of the metric.
+    /// The text of each bucket from its label `le` to its value, by the index of the metric.
     bounds: BTreeMap<usize, Vec<String>>,
 }
 
@@ -92,7 +111,7 @@ impl Scrape {
         }
         match exporter_key(metric, values) {
             Some(key) => self.exporter.register_counter(&key, &METADATA).absolute(value),
-            None => self.line(metric, "", values, &value),
+            None => self.line(metric, "", values, Sample::Count(value)),
         }
     }
 
@@ -112,13 +131,13 @@ impl Scrape {
         }
         match exporter_key(metric, values) {
             Some(key) => self.exporter.register_gauge(&key, &METADATA).set(value),
-            None => self.line(metric, "", values, &value),
+            None => self.line(metric, "", values, Sample::Real(value)),
         }
     }
 
     /// Writes a counter that is not a whole number, because the exporter cannot store it.
     pub(crate) fn fraction(&mut self, metric: &'static Metric, value: f64) {
-        self.line(metric, "", &[], &value);
+        self.line(metric, "", &[], Sample::Real(value));
     }
 
     /// Writes the sum of `cells` over all blocks: one series for each combination of their words.
@@ -157,32 +176,41 @@ impl Scrape {
                 .upper()
                 .iter()
                 .map(|bound| (*bound as f64 / unit).to_string());
-            finite.chain(["+Inf".to_owned()]).collect()
+            let all = finite.chain(["+Inf".to_owned()]);
+            all.map(|bound| format!("le=\"{bound}\"}} ")).collect()
         });
-        let mut start = format!("{}_bucket{{", metric.name);
+        let mut start = String::with_capacity(256);
+        start.extend([metric.name, "_bucket{"]);
         push_labels(&mut start, &self.constant, self.is_outbound, metric, values);
         let mut count: u64 = 0;
         for (index, bound) in bounds.iter().enumerate() {
             count = count.wrapping_add(sum.buckets.get(index).copied().unwrap_or(0));
-            // Writing into a String cannot fail, here and below.
-            _ = writeln!(self.samples[metric.index], "{start}le=\"{bound}\"}} {count}");
+            let text = &mut self.samples[metric.index];
+            text.push_str(&start);
+            text.push_str(bound);
+            text.push_str(itoa::Buffer::new().format(count));
+            text.push('\n');
         }
-        self.line(metric, "_sum", values, &(sum.sum as f64 / unit));
-        self.line(metric, "_count", values, &count);
+        self.line(metric, "_sum", values, Sample::Real(sum.sum as f64 / unit));
+        self.line(metric, "_count", values, Sample::Count(count));
     }
 
-    fn line(&mut self, metric: &Metric, suffix: &str, values: &[&str], value: &dyn Display) {
+    fn line(&mut self, metric: &Metric, suffix: &str, values: &[&str], value: Sample) {
         if self.defer(metric) {
             return;
         }
         let text = &mut self.samples[metric.index];
-        text.extend([metric.name, suffix, "{"]);
+        text.push_str(metric.name);
+        text.push_str(suffix);
+        text.push('{');
         push_labels(text, &self.constant, self.is_outbound, metric, values);
         // Without labels, this removes the opening brace.
         if text.pop() == Some(',') {
             text.push('}');
         }
-        _ = writeln!(text, " {value}");
+        text.push(' ');
+        value.push_to(text);
+        text.push('\n');
     }
 
     /// Size of the lines that have been written and not taken.
@@ -318,15 +346,18 @@ fn push_labels(
         .chain(direction)
         .chain(metric.labels.iter().copied().zip(values.iter().copied()))
     {
+        text.push_str(name);
+        text.push_str("=\"");
         if value.bytes().any(|byte| matches!(byte, b'\\' | b'"' | b'\n')) {
             let escaped = value
                 .replace('\\', "\\\\")
                 .replace('"', "\\\"")
                 .replace('\n', "\\n");
-            text.extend([name, "=\"", &escaped, "\","]);
+            text.push_str(&escaped);
         } else {
-            text.extend([name, "=\"", value, "\","]);
+            text.push_str(value);
         }
+        text.push_str("\",");
     }
 }
 
