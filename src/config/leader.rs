@@ -110,7 +110,7 @@ object! {
         /// The password for `user`.
         password: Option<Sp<Secret>> = none;
         /// TLS settings for the proxy's own login to the database.
-        tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "off; the cluster's where endpoints are Redis";
+        tls: Option<Sp<Option<Arc<ClusterTls>>>> = none as "off; the cluster's for Redis and behind a `postgres` listener";
         /// The PostgreSQL database to which the proxy logs in to probe.
         dbname: Option<Sp<String>> = none as "postgres" for tenants;
         /// Treats each endpoint that has no `database` as an application whose database listens on this port of the same host.
