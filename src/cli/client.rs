@@ -162,11 +162,12 @@ impl AdminClient {
                 source: format!("the usual address {DEFAULT_ADDRESS}; there is no configuration file here"),
             });
         };
-        let (admin, name) = match check::load(Some(&path)) {
-            Ok((document, name)) => (document.config.admin.value, name),
-            Err(failure) => match ConfigReader::new().read_admin(&path) {
-                Some(admin) => (admin, failure.name),
-                None => return Err(hidden(&failure)),
+        // Checking a large configuration takes much longer than finding one block in it.
+        let (admin, name) = match ConfigReader::new().read_admin(&path) {
+            Some(admin) => (admin, path.display().to_string()),
+            None => match check::load(Some(&path)) {
+                Ok((document, name)) => (document.config.admin.value, name),
+                Err(failure) => return Err(hidden(&failure)),
             },
         };
         let Some(admin) = &admin else {

@@ -73,13 +73,14 @@ fn listed(
     look: Look,
     one: fn(&Diagnostic, &SourceFiles, Look) -> String,
 ) -> String {
+    let is_shown = |diagnostic: &&Diagnostic| look.hints || diagnostic.is_always_shown();
+    // Masking reads every line of every file.
+    if diagnostics.untried == 0 && !diagnostics.iter().any(|diagnostic| is_shown(&diagnostic)) {
+        return String::new();
+    }
     let diagnostics = &masked(diagnostics);
     let mut out = String::new();
-    let list: Vec<&Diagnostic> = diagnostics
-        .sorted()
-        .into_iter()
-        .filter(|d| look.hints || d.is_always_shown())
-        .collect();
+    let list: Vec<&Diagnostic> = diagnostics.sorted().into_iter().filter(is_shown).collect();
     for diagnostic in list.iter().take(SHOWN) {
         if !out.is_empty() {
             out.push('\n');

@@ -38,8 +38,17 @@ pub(super) fn is_credential(key: &str, value: &str) -> bool {
     }
     let last = key.rsplit(['-', '_', '{']).next().unwrap_or("");
     let ends_with = |word: &str| {
+        let errors = word.len() / 4;
+        // Each error adds at most one foreign letter. Counting those is much cheaper than the distance.
+        let foreign = || {
+            last.chars()
+                .filter(|c| !word.bytes().any(|own| *c == char::from(own)))
+                .count()
+        };
         letters.ends_with(word)
-            || last.len().abs_diff(word.len()) <= 2 && strsim::osa_distance(last, word) <= word.len() / 4
+            || last.len().abs_diff(word.len()) <= 2
+                && foreign() <= errors
+                && strsim::osa_distance(last, word) <= errors
     };
     let is_named = KEYS.split(' ').any(|name| name == letters) || KEY_ENDS.split(' ').any(ends_with);
     // These names are also used for files, for switches, by transactions (`pass`) and by nginx (`proxy_pass`).
@@ -127,7 +136,7 @@ fn is_literal(value: &str) -> bool {
 
 /// Credentials of the URLs in a text.
 pub(super) fn of_urls(text: &str) -> Vec<SecretPart> {
-    if !text.contains(['@', '?']) {
+    if !text.bytes().any(|byte| matches!(byte, b'@' | b'?')) {
         return Vec::new();
     }
     let part = |UrlCredential { secret, context }| SecretPart {
