@@ -361,6 +361,8 @@ async fn a_large_endpoint_is_not_avoided_for_its_long_requests() {
         small.address()
     ))
     .await;
+    // A round begins at a random turn. After that of the small endpoint, the next hundred belong to the large one.
+    while get(proxy.web(), "/turn").await.text() != "small" {}
     let mut exports = Vec::new();
     for _ in 0..3 {
         exports.push(large.stick(&proxy, "/export", "").await);

@@ -44,14 +44,22 @@ async fn requests_behind_a_hung_fetch_are_served_by_another_endpoint() {
         second.address()
     );
     let proxy = proxy(&config).await;
+    // A round begins at a random turn. After that of the light endpoint, the next hundred belong to the heavy one.
+    while second.requests() == 0 {
+        get(&proxy, &format!("/turn/{}", first.requests()), "").await;
+    }
+    let turns = first.requests();
     get(&proxy, "/", "").await;
     is_frozen.store(true, Ordering::SeqCst);
     let reload = "cache-control: max-age=0\r\n";
     let mut hung = Client::connect(proxy.web()).await;
     hung.send(request("GET", "/", reload, b"")).await;
-    eventually("the fetch hangs", || first.requests() == 2).await;
+    eventually("the fetch hangs", || first.requests() == turns + 2).await;
     let (one, other) = tokio::join!(get(&proxy, "/", reload), get(&proxy, "/", reload));
-    assert_eq!((one.status, other.status, first.requests()), (200, 200, 2));
+    assert_eq!(
+        (one.status, other.status, first.requests()),
+        (200, 200, turns + 2)
+    );
 }
 
 #[tokio::test]
