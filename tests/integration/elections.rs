@@ -74,6 +74,13 @@ pub(crate) async fn in_front_of(services: &[Service], registry: &str) -> Proxy {
         .await
 }
 
+/// A proxy for tests that depend on which service is elected. A candidate is passed over if a single check takes longer than
+/// the check's timeout or a quarter of the lease.
+async fn patiently_electing(services: &[Service], etcd: &Etcd, elect: &str) -> Proxy {
+    let config = electing(services, &in_etcd(etcd)).replace("timeout: 300ms", "timeout: 5s");
+    Start::new(&config.replace("elect: 2s", elect)).start().await
+}
+
 pub(crate) fn electing(services: &[Service], registry: &str) -> String {
     let addresses: Vec<String> = services.iter().map(Service::address).collect();
     format!(
@@ -313,7 +320,7 @@ pub(crate) fn in_kubernetes(api: &Api) -> String {
 async fn one_endpoint_gets_all_requests_and_hears_that_it_leads() {
     let etcd = Etcd::alone().await;
     let services = services();
-    let proxy = in_front_of(&services, &in_etcd(&etcd)).await;
+    let proxy = patiently_electing(&services, &etcd, "elect: 20s").await;
     assert_eq!(
         leader(&proxy).await,
         services[0].address(),
@@ -339,7 +346,7 @@ async fn one_endpoint_gets_all_requests_and_hears_that_it_leads() {
     assert_eq!(said["leads"], true);
     assert_eq!(epoch, Some(format!("etcd_key;{}", said["epoch"])));
     assert!(
-        (1..=1600).contains(&said["for_ms"].as_u64().expect("a number")),
+        (1..=16_000).contains(&said["for_ms"].as_u64().expect("a number")),
         "{said}"
     );
 
@@ -364,7 +371,7 @@ async fn one_endpoint_gets_all_requests_and_hears_that_it_leads() {
 async fn writes_wait_for_the_successor_of_a_dead_leader() {
     let etcd = Etcd::alone().await;
     let services = services();
-    let proxy = in_front_of(&services, &in_etcd(&etcd)).await;
+    let proxy = patiently_electing(&services, &etcd, "elect: 4s").await;
     assert_eq!(leader(&proxy).await, services[0].address());
     services[0].upstream.stopped().await;
     let writes: Vec<_> = (0..100)

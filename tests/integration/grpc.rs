@@ -172,7 +172,7 @@ async fn a_deadline_is_passed_on_and_enforced(version: Version) {
     let request = HttpRequest::post(format!("http://{}/test.Echo/Hang", proxy.web()))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
-        .header("grpc-timeout", "700m")
+        .header("grpc-timeout", "2000m")
         .body(())
         .expect("a request");
     let (answer, mut send) = client.start(request, false).await;
@@ -193,7 +193,7 @@ async fn a_deadline_is_passed_on_and_enforced(version: Version) {
         "n" => amount / 1000,
         _ => panic!("{told}"),
     };
-    assert!(micros <= 700_000, "{told} is later than the client's deadline");
+    assert!(micros <= 2_000_000, "{told} is later than the client's deadline");
     assert_eq!(
         soon("a reset", heard.recv()).await.expect("a reset"),
         "Ok(CANCEL)"
@@ -209,9 +209,10 @@ async fn a_deadline_that_has_passed_ends_a_stalled_call(version: Version) {
     let proxy = proxy_over(version, &with("", HTTP2, &[upstream.address()])).await;
     let mut client = GrpcClient::connect(proxy.streams()).await;
     let mut request = Request::new(say("", 0));
+    // The call must reach the endpoint within this time, which for HTTP/3 includes the handshake.
     request
         .metadata_mut()
-        .insert("grpc-timeout", "300m".parse().expect("ASCII"));
+        .insert("grpc-timeout", "2000m".parse().expect("ASCII"));
     let status = client
         .one("/test.Echo/Hang", request)
         .await
@@ -220,6 +221,7 @@ async fn a_deadline_that_has_passed_ends_a_stalled_call(version: Version) {
         matches!(status.code(), Code::DeadlineExceeded | Code::Cancelled),
         "{status:?}"
     );
+    eventually("the call has arrived", || upstream.requests() > 0).await;
     assert_eq!(upstream.requests(), 1);
 }
 

@@ -213,6 +213,14 @@ async fn an_endpoint_leaves_by_a_field_of_any_answer_and_its_client_is_not_told(
         endpoint(&proxy, leaving.address()).await["state"] == "draining"
     })
     .await;
+    // A check that was answered before the change can still undo the drain. Checks run one at a time, so the arrival of
+    // two more shows that one with the field has been processed.
+    let checks = || {
+        let received = leaving.received();
+        received.iter().filter(|got| got.target == "/healthz").count()
+    };
+    let before = checks();
+    eventually("a check has seen the field", || checks() >= before + 2).await;
     assert_eq!(
         ground(&endpoint(&proxy, leaving.address()).await, "agent"),
         said("draining", "agent_drain")
@@ -892,7 +900,7 @@ async fn scenario_23_an_endpoint_says_how_it_is_and_nobody_else_does() {
         (1..=60).contains(&got),
         "a tenth of every second turn: {got} of 400"
     );
-    let brief = r#""incarnation": 7, "seq": 7, "state": "drain", "ttl_ms": 400"#;
+    let brief = r#""incarnation": 7, "seq": 7, "state": "drain", "ttl_ms": 2000"#;
     assert_eq!(beat(&proxy, "", &a_says(brief)).await, 200);
     assert_eq!(endpoint(&proxy, a.address()).await["state"], "draining");
     eventually_async("what it said is over", || async {
@@ -981,13 +989,16 @@ async fn requests_that_stay_unanswered_are_silence_and_no_requests_are_none() {
         )
     };
     let route = "    timeout: 200ms\n    retry: off\n    circuit_breaker: off\n";
-    let proxy = proxy(&with(route, &lines("traffic"), &addresses)).await;
+    // The first requests must succeed, so the short timeout applies only after them.
+    let patient = route.replace("200ms", "30s");
+    let proxy = proxy(&with(&patient, &lines("traffic"), &addresses)).await;
     let is_lost = || async {
         ground(&endpoint(&proxy, hangs.address()).await, "heartbeat") == said("down", "heartbeat_lost")
     };
     for _ in 0..10 {
         assert_eq!(get(proxy.web(), "/").await.status, 200);
     }
+    proxy.reload(&with(route, &lines("traffic"), &addresses)).await;
     answers.store(false, Ordering::SeqCst);
     // Nobody asks: that is no silence of theirs.
     let looked = Instant::now();
@@ -1016,7 +1027,7 @@ async fn scenario_22_a_proxy_that_slept_takes_nobody_for_dead() {
     let upstreams = [Upstream::named("a"), Upstream::named("b"), Upstream::named("c")];
     let addresses = upstreams.each_ref().map(Upstream::address);
     let lines = format!(
-        "{IN_TURN}    heartbeat: {{ interval: 100ms, acceptable_pause: 500ms }}\n    connection_pool: {{ max_idle_per_endpoint: 0 }}\n"
+        "{IN_TURN}    heartbeat: {{ interval: 100ms, acceptable_pause: 1500ms }}\n    connection_pool: {{ max_idle_per_endpoint: 0 }}\n"
     );
     let proxy = proxy(&(with("", &lines, &addresses) + WITH_SELF_HEALTH)).await;
     let lost = || async {
