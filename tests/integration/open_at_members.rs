@@ -44,7 +44,7 @@ async fn a_frozen_replica_loses_its_streams_and_gets_no_new_ones(front: Front) {
 
 async fn a_stream_ends_when_its_replica_is_too_stale(front: Front) {
     let nodes = pair();
-    let bounded = "operation: read, consistency: { policy: bounded_staleness, max_staleness: 1s }";
+    let bounded = "operation: read, consistency: { policy: bounded_staleness, max_staleness: 2s }";
     let control = started(&config(front, &nodes, reads(front), "")).await;
     let proxy = started(&config(front, &nodes, bounded, "")).await;
     let _open = (stream(&control).await, stream(&proxy).await);

@@ -9,9 +9,9 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::support::client::{Client, ask, get, request};
-use crate::support::eventually_async;
 use crate::support::proxy::{Proxy, proxy, with};
 use crate::support::upstream::{Peer, Received, Upstream};
+use crate::support::{eventually, eventually_async};
 
 /// What a service does with all requests, changed by the test.
 #[derive(Clone, Debug, Default)]
@@ -158,6 +158,7 @@ async fn a_service_that_is_down_is_asked_now_and_then_and_served_at_once_when_it
     assert!(took < SOON, "{took:?}");
     assert_eq!(state(&proxy).await, "closed");
     is_well(&proxy).await;
+    eventually("the log line", || proxy.stderr().contains("breaker closed")).await;
     let log = proxy.stderr();
     let lines: Vec<&str> = log.lines().filter(|line| line.contains("\"breaker ")).collect();
     assert_eq!(lines.len(), 2, "{lines:?}");

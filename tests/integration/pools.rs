@@ -59,8 +59,12 @@ async fn workers_share_http1_connections_under_a_limit() {
     .await;
     load(&proxy, 30, 20).await;
     assert!(upstream.connections() <= 2, "{}", upstream.connections());
-    let idle = proxy.metrics().await.sum("bellwether_upstream_connections", &[]);
-    assert_eq!(idle, upstream.connections() as f64);
+    // A scrape can miscount a connection that is just returning to the pool.
+    eventually_async("the gauge has every connection", || async {
+        let idle = proxy.metrics().await.sum("bellwether_upstream_connections", &[]);
+        idle == upstream.connections() as f64
+    })
+    .await;
 }
 
 #[tokio::test]

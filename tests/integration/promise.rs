@@ -158,11 +158,14 @@ async fn a_standby_gets_no_write_while_the_primary_serves() {
         Upstream::resets(),
         Upstream::stalls(),
     ];
-    let hedged = "    timeout: 500ms\n    hedge: { delay: 10ms, budget: 100%, methods: [GET, PUT] }\n";
-    for (primary, route) in primaries.iter().zip(["", "", hedged]) {
+    let hedge = "    hedge: { delay: 10ms, budget: 100%, methods: [GET, PUT] }\n";
+    // Only the write that is meant to time out gets the short timeout, which the others could miss on a busy machine.
+    let hurried = "    match: { headers: { x-hurry: '1' } }\n    timeout: 500ms\n";
+    let hedged = format!("{hurried}{hedge}  - cluster: app\n{hedge}");
+    for (primary, route) in primaries.iter().zip(["", "", hedged.as_str()]) {
         let standby = Upstream::named("standby");
         let proxy = proxy(&with_standby(route, primary.address(), standby.address())).await;
-        assert!(ask(proxy.web(), "PUT", "/", "", b"2").await.status > 500);
+        assert!(ask(proxy.web(), "PUT", "/", "x-hurry: 1\r\n", b"2").await.status > 500);
         assert_eq!(standby.requests(), 0);
         assert_eq!(get(proxy.web(), "/").await.text(), "standby");
         primary.stop();

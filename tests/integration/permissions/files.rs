@@ -123,9 +123,12 @@ async fn an_unusable_line_locks_out_only_its_own_user() {
     save(&proxy, "users", [damaged.as_bytes(), b"zo\xeb:x\n"].concat());
     let why = problem(&proxy, "access_file").await.to_string();
     for place in ["users:3 repeats", "users:4 ", "users:5 "] {
-        assert!(why.contains(place) && proxy.stderr().contains(place), "{why}");
+        assert!(why.contains(place), "{why}");
+        eventually(place, || proxy.stderr().contains(place)).await;
     }
     assert!(!why.contains("hunter2") && !proxy.stderr().contains("hunter2"));
+    // The first reading of the file reports the damage, but only the second one removes users.
+    until_status(&proxy, &login("bob"), 401).await;
     for (name, expected) in [("ada", 200), ("bob", 401), ("cyd", 401), ("dan", 401)] {
         assert_eq!(status(&proxy, &login(name)).await, expected, "{name}");
     }

@@ -144,6 +144,7 @@ async fn a_client_that_a_damaged_list_has_lost_keeps_no_privilege() {
     let routes = "    match: { client_ip: '${file:list}' }\n    rate_limit: { rate: 1000/s }\n  \
         - { allow: { users: users }, cluster: app }\n";
     let proxy = with_lost_client(routes, &app).await;
+    until_status(&proxy, &client(2), 401).await;
     assert_eq!(status(&proxy, &client(1)).await, 200);
     assert_eq!(status(&proxy, &client(2)).await, 401);
     assert_eq!(status(&proxy, &(client(2) + &login("ada"))).await, 200);

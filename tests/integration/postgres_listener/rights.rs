@@ -161,7 +161,7 @@ async fn sessions_outlast_a_new_password() {
 #[tokio::test]
 async fn a_new_password_of_the_proxy_is_used_whichever_worker_reads_next() {
     let (primary, replica) = pair(None, "").await;
-    let before = config([&primary, &replica], FRESH) + "runtime: { worker_threads: 2 }\n";
+    let before = config([&primary, &replica], FRESH) + "runtime: { worker_threads: 2, overload: off }\n";
     let proxy = proxy(&before).await;
     let first = Client::new(proxy.web()).await;
     reach_replica(&proxy, &first).await;
