@@ -69,7 +69,10 @@ async fn redis_does_not_notice_the_proxy() {
     assert_eq!([next(), next(), next()], ["message", "news", "hello"]);
     listening.kill().expect("our child");
     listening.wait().expect("our child");
-    assert_eq!(ask(&proxy, &["client", "list"], b"").lines().count(), 1);
+    eventually("Redis has seen the other clients leave", || {
+        ask(&proxy, &["client", "list"], b"").lines().count() == 1
+    })
+    .await;
     let lines = proxy.access_log();
     assert!(lines.iter().all(|line| line["protocol"] == "TCP"), "{lines:?}");
 }
@@ -119,7 +122,12 @@ async fn a_lease_is_read_by_a_user_who_may_do_nothing_else() {
         let address = at_socket(&redis);
         format!("{address}, user: {user}, password: {password}")
     };
-    let proxy = follower(&members, &as_user("reader", "secret")).await;
+    // A probe that times out on a busy machine would cause a warning too.
+    let lease = format!(
+        "redis_lease: {{ key: leader, match: name, {} }}, interval: 50ms, max_age: 20m, timeout: 20s, hold: off",
+        as_user("reader", "secret")
+    );
+    let proxy = in_front_of(&members, &lease).await;
     assert_eq!(leads(&proxy, &members[1]).await, "redis_lease;1");
     assert!(!proxy.stderr().contains("WARN"), "{}", proxy.stderr());
     is_told(&members, &as_user("stranger", "secret"), RIGHTS).await;
@@ -337,8 +345,9 @@ async fn what_is_not_understood_ends_no_leader_and_makes_none() {
     let redis = Redis::start().await;
     acquire(&redis, "pg-a");
     let members = members();
+    // A probe that times out on a busy machine would add a warning to the one that is counted below.
     let lease = format!(
-        "redis_lease: {{ key: leader, match: name, {} }}",
+        "redis_lease: {{ key: leader, match: name, {} }}, timeout: 20s",
         at_socket(&redis)
     );
     let patient = in_front_of(
@@ -346,7 +355,8 @@ async fn what_is_not_understood_ends_no_leader_and_makes_none() {
         &format!("{lease}, interval: 50ms, max_age: 20m, hold: off"),
     )
     .await;
-    let impatient = follower(&members, &at_socket(&redis)).await;
+    let impatient = format!("{lease}, interval: 50ms, max_age: 1s, hold: off");
+    let impatient = in_front_of(&members, &impatient).await;
     leads(&patient, &members[0]).await;
     leads(&impatient, &members[0]).await;
     // A lock as some libraries write it.

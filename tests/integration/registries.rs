@@ -85,12 +85,15 @@ pub(crate) async fn phase_is(proxy: &Proxy, phase: &str) {
 /// Waits until this one leads, and says in which epoch.
 pub(crate) async fn leads(proxy: &Proxy, member: &Upstream) -> String {
     let address = member.address().to_string();
+    // The epoch is taken from the same response, because a short `max_age` can run out before another one.
+    let seen = std::sync::OnceLock::new();
     eventually_async(&format!("{address} leads"), || async {
         let group = group(proxy).await;
-        group["phase"] == "steady" && group["leader"]["endpoint"] == *address
+        group["phase"] == "steady" && group["leader"]["endpoint"] == *address && seen.set(group).is_ok()
     })
     .await;
-    epoch(proxy).await
+    let group: &Value = seen.get().expect("a response");
+    group["leader"]["epoch"].as_str().expect("a leader").to_owned()
 }
 
 async fn epoch(proxy: &Proxy) -> String {
@@ -295,11 +298,12 @@ async fn a_reload_that_names_another_key_follows_that() {
     put(registry, KEY, "pg-a").await;
     put(registry, "/other", "pg-c").await;
     leads(&proxy, &members[2]).await;
-    let changes = proxy.metrics().await;
-    assert_eq!(
-        changes.sum("bellwether_leader_changes_total", &[("cluster", "app")]),
-        3.0
-    );
+    let changes = || async {
+        let metrics = proxy.metrics().await;
+        metrics.sum("bellwether_leader_changes_total", &[("cluster", "app")])
+    };
+    eventually_async("the last change is counted", || async { changes().await >= 3.0 }).await;
+    assert_eq!(changes().await, 3.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -275,6 +275,10 @@ async fn scenario_39_a_broken_file_changes_nothing_and_says_where_and_why() {
     let answer = proxy.admin_post("/api/v1/reload", "{}").await;
     assert_eq!(answer.status, 422, "{answer:?}");
     let text = answer.json()["text"].as_str().expect("a text").to_owned();
+    eventually("the report is logged", || {
+        proxy.stderr().contains("did you mean `app`")
+    })
+    .await;
     for said in [&text, &proxy.stderr()] {
         for part in ["E0401", "`apps`", "bellwether.yaml:4:14", "did you mean `app`"] {
             assert!(said.contains(part), "no {part:?} in\n{said}");

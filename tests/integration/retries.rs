@@ -175,10 +175,12 @@ async fn a_write_that_failed_says_what_became_of_it() {
     let refusing = H2Upstream::each(|_, mut respond| async move {
         respond.send_reset(h2::Reason::REFUSED_STREAM);
     });
+    // The outcome of a slow write is unknown only if it was sent before its timeout, so it gets more time than the read.
     let config = format!(
         "listeners:\n  web: 127.0.0.1:0\nroutes:\n\
          \x20 - match: {{ path: /gone }}\n    cluster: gone\n\
          \x20 - match: {{ path: /bad }}\n    cluster: bad\n\
+         \x20 - match: {{ path: /slow, method: [POST] }}\n    cluster: slow\n    timeout: 2s\n\
          \x20 - match: {{ path: /slow }}\n    cluster: slow\n    timeout: 200ms\n\
          \x20 - match: {{ path: /refusing }}\n    cluster: refusing\n\
          clusters:\n  gone:\n    endpoints: [{}]\n  bad:\n    endpoints: [{}]\n  slow:\n    endpoints: [{}]\n  \

@@ -66,6 +66,8 @@ async fn outputs(proxy: &Proxy) -> Vec<(&'static str, String)> {
     client
         .send("GET /api/v1/stream HTTP/1.0\r\nhost: localhost\r\n\r\n")
         .await;
+    // The stream must have begun before the short drain ends the process.
+    assert_eq!(client.answer_head().await.0, 200);
     proxy.signal(rustix::process::Signal::TERM);
     outputs.push((
         "stream",
@@ -110,7 +112,11 @@ async fn a_refused_reload_names_the_place_without_its_line() {
     let proxy = Start::new(config).variable("KEY", SECRET).start().await;
     proxy.write(&config.replace("} }]", "}, timeout: '${KEY}' }]"));
     eventually("the reload is refused", || {
-        proxy.stderr().contains("reload refused")
+        let log = proxy.stderr();
+        // The report has several lines, and they are read from the pipe one by one.
+        log.contains("reload refused")
+            && log.contains("bellwether.yaml:2:")
+            && log.contains("is not a duration")
     })
     .await;
     for text in [

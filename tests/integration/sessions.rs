@@ -534,6 +534,10 @@ async fn leadership_27_a_write_is_acknowledged_when_replicas_have_it() {
     let outcome = answer.fields.get("x-bellwether-outcome");
     assert_eq!(outcome, Some("executed-unreplicated"));
     members[2].reaches(100);
+    eventually_async("its position is known", || async {
+        known(&proxy, &members[2], "position").await == "100"
+    })
+    .await;
     let answer = ask(address, "POST", "/", "", b"").await;
     assert_eq!((answer.status, answer.text()), (200, "2".to_owned()));
 }

@@ -401,19 +401,25 @@ async fn bytes_behind_an_answer_do_not_answer_the_next_request() {
 
 #[tokio::test]
 async fn bytes_that_come_before_a_request_do_not_answer_it() {
-    let upstream = Upstream::each(|mut peer| async move {
-        while peer.request().await?.is_some() {
-            peer.send(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\ngood")
-                .await?;
-            peer.sent().await?;
-            peer.send(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nevil")
-                .await?;
+    let (sent, is_sent) = tokio::sync::watch::channel(false);
+    let upstream = Upstream::each(move |mut peer| {
+        let sent = sent.clone();
+        async move {
+            while peer.request().await?.is_some() {
+                peer.send(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\ngood")
+                    .await?;
+                peer.sent().await?;
+                peer.send(b"HTTP/1.1 200 OK\r\ncontent-length: 4\r\n\r\nevil")
+                    .await?;
+                sent.send_replace(true);
+            }
+            Ok(())
         }
-        Ok(())
     });
     let proxy = proxy(&to(&[upstream.address()])).await;
     let mut client = Client::connect(proxy.web()).await;
     assert_eq!(client.get("/").await.text(), "good");
+    crate::support::eventually("the second answer is sent", || *is_sent.borrow()).await;
     // By now the second answer lies in the pooled connection, or the connection is gone.
     tokio::time::sleep(crate::support::proxy::BEAT * 10).await;
     assert_eq!(client.get("/").await.text(), "good");

@@ -70,7 +70,8 @@ async fn a_redirect_of_all_endpoints_reaches_the_client_and_marks_none() {
 #[tokio::test]
 async fn a_try_that_outlasts_its_time_or_the_process_marks_its_endpoint() {
     let stores = Stores::new();
-    let impatient = proxy(&stores.config("timeout: 500ms", IN_MEMORY)).await;
+    // The two stores that are up must respond within this time, or they are marked too.
+    let impatient = proxy(&stores.config("timeout: 2s", IN_MEMORY)).await;
     stores.set([Up, Up, Hangs]);
     post(&impatient, "a").await;
     causes_become(&impatient, &stores, ["", "", "overtaken"]).await;
