@@ -324,7 +324,11 @@ async fn a_page_covers_no_outage_whatever_its_status() {
         let route = format!("    fallback: {{ direct_response: {{ {written} body: sorry }} }}\n");
         let proxy = proxy(&with(&route, "", &[refusing.address()])).await;
         posts(proxy.web(), 8, status).await;
-        assert_eq!(problem(&proxy, "down").await["state"], "refusing", "{written}");
+        // A judgement in the middle of the first request sees only a failed attempt, and says that users wait.
+        eventually_async(&format!("the page with {status} counts as a refusal"), || async {
+            problem(&proxy, "down").await["state"] == "refusing"
+        })
+        .await;
     }
 }
 

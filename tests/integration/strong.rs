@@ -61,7 +61,8 @@ async fn a_position_is_confirmed_also_where_requests_do_not_wait_for_a_leader() 
     members[0].leads(1);
     let leader = "      position_is_confirmed: true\n      hold: off\n";
     let config = crate::support::group::config(&members, "    consistency: strong\n", leader);
-    let proxy = proxy(&config).await;
+    // Without a hold the leader is probed only once for the read, so that probe must not time out on a busy machine.
+    let proxy = proxy(&config.replace("timeout: 250ms", "timeout: 5s")).await;
     crate::support::group::leader_is(&proxy, &members[0]).await;
     assert_eq!(read(&proxy, "").await.status, 200);
 }

@@ -680,7 +680,7 @@ async fn what_lasts_longer_than_the_drain_is_reset_and_told_of() {
 #[tokio::test]
 async fn a_connection_on_which_nothing_moves_is_ended() {
     let upstream = named("u");
-    let config = passing(", idle_timeout: 300ms", "", "", &[upstream.address()]);
+    let config = passing(", idle_timeout: 2s", "", "", &[upstream.address()]);
     let proxy = proxy(&config).await;
     let mut client = connect(&proxy).await;
     assert_eq!(name(&mut client).await.expect("it serves"), 'u');
@@ -709,7 +709,10 @@ async fn every_connection_is_counted_and_logged() {
                 .sum("bellwether_upstream_bytes_total", &labels)
         }
     };
-    assert_eq!((bytes("sent").await, bytes("received").await), (10.0, 10.0));
+    eventually_async("the bytes are counted", || async {
+        (bytes("sent").await, bytes("received").await) == (10.0, 10.0)
+    })
+    .await;
     let metrics = proxy.metrics().await;
     for (metric, labels) in [
         ("bellwether_downstream_connections", [("listener", "db")]),

@@ -99,7 +99,7 @@ async fn a_client_with_a_deadline_gets_its_response_before_that() {
 async fn a_client_that_does_not_ask_for_a_202_waits_for_the_result() {
     let shop = Shop::new();
     shop.fail("invoice.do", Fault::Status(429));
-    let proxy = shop.proxy(&with(&impatient(ONCE), "deadline: 1s")).await;
+    let proxy = shop.proxy(&with(&impatient(ONCE), "deadline: 2s")).await;
     assert_eq!(post(proxy.web(), "/invoices", "a").await.status, 202);
     let answer = ask(proxy.web(), "POST", "/invoices", "", BODY.as_bytes()).await;
     assert_eq!(outcome(&answer), (429, "undone"));

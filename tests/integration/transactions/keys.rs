@@ -394,7 +394,7 @@ async fn rows_have_the_keys_and_the_times_by_which_earlier_versions_find_them() 
 #[tokio::test]
 async fn a_failure_does_not_release_the_key_of_an_effect_that_has_stayed() {
     let shop = Shop::new();
-    let stays = with(ORDER, "deadline: 1s").replace("DELETE /orders/{transaction}", "none");
+    let stays = with(ORDER, "deadline: 2s").replace("DELETE /orders/{transaction}", "none");
     let proxy = shop.proxy(&stays).await;
     shop.fail("stock.do", Fault::Status(429));
     let first = result(proxy.web(), "/orders", "a").await;

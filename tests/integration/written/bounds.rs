@@ -58,7 +58,8 @@ async fn a_standby_gets_no_write_unless_panic_is_written() {
 
 #[tokio::test]
 async fn an_unhealthy_endpoint_gets_neither_the_first_requests_nor_retries() {
-    let keys = "retry: 3, circuit_breaker: off | load_balancing: round_robin, health_check: { path: /, interval: 1h }";
+    // The second check of a healthy endpoint comes at a random point of the interval, and would count as a request.
+    let keys = "retry: 3, circuit_breaker: off | load_balancing: round_robin, health_check: { path: /, interval: 500h }";
     let lab = Lab::start(keys, &["n", ".uu.u."]).await;
     lab.proxy.ready().await;
     assert_eq!(lab.count(Count::Hits(6)).await, 1, "only its check");
