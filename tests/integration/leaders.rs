@@ -472,6 +472,7 @@ async fn leadership_04_a_leader_that_cannot_be_reached_is_waited_for_and_nobody_
     let members = three();
     members[0].leads(1);
     let proxy = proxy(&config(&members, "", "      hold: 300ms\n")).await;
+    leader_is(&proxy, &members[0]).await;
     assert_eq!(write(&proxy, "1").await.text(), "a");
     members[0].upstream.stop();
     // Or it could be sent into a connection that is just being closed.
@@ -498,6 +499,11 @@ async fn leadership_07_a_restarted_proxy_that_sees_only_the_old_leader_refuses_i
     b.leads(2);
     leader_is(&first, b).await;
     assert_eq!(write(&first, "2").await.text(), "b");
+    // The proxy waits only one second for a slow disk before it lets the new leader have writes.
+    crate::support::eventually("the second epoch is saved", || {
+        std::fs::read_to_string(folder.join("state.json.leaders")).is_ok_and(|text| text.contains(";2\""))
+    })
+    .await;
     // What it knows of epochs outlives it, however it ends.
     let kept: Vec<(std::ffi::OsString, Vec<u8>)> = std::fs::read_dir(&folder)
         .expect("a folder")
@@ -666,7 +672,8 @@ async fn leadership_19_a_redirect_to_a_stranger_is_passed_on_and_one_to_a_member
     assert_eq!(answer.fields.get("location").map(str::to_owned), Some(foreign));
     assert_eq!(stranger.requests(), 0);
     let to_b = format!("http://{}/x", b.upstream.address());
-    a.set(|act| act.writes = Writes::Redirects(to_b));
+    // If it went on confirming that it leads, the write could use up its redirects before the other member takes over.
+    a.set(|act| (act.writes, act.is_silent) = (Writes::Redirects(to_b), true));
     let answer = write_later(&proxy, "2");
     a.follows();
     b.leads(2);

@@ -143,7 +143,10 @@ async fn readiness_waits_until_it_is_known_who_leads() {
 async fn a_group_that_is_down_does_not_keep_the_proxy_from_serving_others() {
     let members = three();
     let config = config(&members, "", "");
-    drop(members);
+    // Stopped members keep their ports reserved, so the probes cannot reach a server of another test.
+    for member in &members {
+        member.upstream.stopped().await;
+    }
     let proxy = proxy(&config).await;
     eventually_async("it is ready", || async {
         proxy.admin_get("/readyz").await.status == 200
@@ -385,7 +388,7 @@ async fn an_etcd_with_users_is_asked_by_one() {
     });
     let proxy = known(
         &etcd,
-        "{ preset: etcd, user: root, password: secret, interval: 50ms }",
+        "{ preset: etcd, user: root, password: secret, interval: 50ms, timeout: 20s }",
     )
     .await;
     eventually_async("it leads", || has_leader(&proxy)).await;

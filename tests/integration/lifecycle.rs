@@ -152,7 +152,7 @@ async fn readiness_fails_first_and_requests_in_flight_finish() {
             Ok(())
         }
     });
-    let proxy = proxy(&draining(&slow, "1s", "20s")).await;
+    let proxy = proxy(&draining(&slow, "2s", "20s")).await;
     assert_eq!(proxy.admin_get("/readyz").await.status, 200);
     let mut one = Client::connect(proxy.web()).await;
     one.send(request("GET", "/slow", "", b"")).await;
@@ -298,7 +298,7 @@ async fn the_admin_api_drains_and_quits() {
 #[tokio::test]
 async fn an_instance_ends_under_load_and_no_request_fails() {
     let upstream = Upstream::answers(200, "ok");
-    let config = draining(&upstream, "1s", "20s");
+    let config = draining(&upstream, "2s", "20s");
     let (leaving, staying) = tokio::join!(proxy(&config), proxy(&config));
     let loads = [Load::get(leaving.web(), 4), Load::post(leaving.web(), 4)];
     for load in &loads {
@@ -359,7 +359,7 @@ async fn scenario_37_a_sidecar_ends_under_load_and_its_application_is_the_last_t
             "  - cluster: app\n",
             "  - cluster: app\n    listeners: [web, out]\n",
         )
-        + "runtime:\n  overload: off\n  worker_threads: 2\n  drain: { min: 500ms, max: 60s, wait_for_app: true }\n";
+        + "runtime:\n  overload: off\n  worker_threads: 2\n  drain: { min: 2s, max: 60s, wait_for_app: true }\n";
     let (leaving, staying) = tokio::join!(proxy(&config), proxy(&config));
     let (web, out) = (leaving.web(), leaving.listener("out"));
     let loads = [Load::get(web, 4), Load::post(web, 4), Load::h2(web, 4)];

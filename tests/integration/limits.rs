@@ -175,6 +175,10 @@ async fn an_address_may_open_so_many_connections_and_no_more() {
         .try_ask("GET", "/", "", b"")
         .await;
     assert!(again.map_or(true, |answer| answer.status != 200));
+    eventually("the refusal is logged", || {
+        proxy.stderr().contains("limits.max_connections_per_ip")
+    })
+    .await;
     let said = proxy.stderr();
     assert_eq!(said.matches("limits.max_connections_per_ip").count(), 1, "{said}");
     // A place that is given back is taken again.

@@ -219,7 +219,7 @@ async fn a_handshake_that_does_not_end_is_given_up() {
     let mut ca = Authority::new("ca");
     let shop = ca.issue("shop", &["shop.example"]);
     let lines = format!(
-        "    timeouts: {{ tls_handshake: 300ms }}\n    tls:\n      certificates:\n        - {{ cert: {}, key: {} }}\n",
+        "    timeouts: {{ tls_handshake: 2s }}\n    tls:\n      certificates:\n        - {{ cert: {}, key: {} }}\n",
         shop.cert.display(),
         shop.key.display()
     );
@@ -261,8 +261,9 @@ async fn a_handshake_that_does_not_end_is_given_up() {
             >= 3.0
     })
     .await;
-    let said = proxy.stderr();
     for part in ["does not speak TLS", "timeouts.tls_handshake`"] {
+        eventually(part, || proxy.stderr().contains(part)).await;
+        let said = proxy.stderr();
         assert_eq!(said.matches(part).count(), 1, "{part}: {said}");
     }
 }

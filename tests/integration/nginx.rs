@@ -1,7 +1,7 @@
 //! A real upstream, not one of ours: nginx as Debian ships it, behind the shortest configuration that there is.
 
 use std::ffi::OsStr;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
@@ -9,6 +9,7 @@ use crate::support::client::{Client, ask};
 use crate::support::eventually;
 use crate::support::h2::H2;
 use crate::support::proxy::proxy_over;
+use crate::support::redis::free;
 use crate::support::relay::{Version, over_both};
 
 /// A running nginx.
@@ -19,7 +20,7 @@ struct Nginx {
 }
 
 impl Nginx {
-    /// nginx cannot choose a port by itself, so it gets one that was free a moment ago, and another one if it was not.
+    /// nginx cannot choose a port by itself, so it gets a reserved one, and another one if it fails to start.
     async fn start(name: &str) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
         let root = folder.path();
@@ -48,11 +49,6 @@ impl Nginx {
             _folder: folder,
         }
     }
-}
-
-fn free() -> SocketAddr {
-    let socket = TcpListener::bind("127.0.0.1:0").expect("a free port");
-    socket.local_addr().expect("bound")
 }
 
 fn spawn(root: &Path, address: SocketAddr, name: &str) -> Child {

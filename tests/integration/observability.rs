@@ -468,10 +468,7 @@ async fn a_log_that_nobody_reads_stops_nobody() {
 #[tokio::test]
 async fn metrics_have_a_listener_of_their_own_where_asked() {
     let upstream = Upstream::answers(200, "ok");
-    let port = {
-        let socket = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
-        socket.local_addr().expect("bound")
-    };
+    let port = crate::support::redis::free();
     let config = to(&[upstream.address()])
         + &format!(
             "telemetry:\n  access_log: off\n  metrics: {{ address: \"{port}\", labels: {{ datacenter: north }} }}\n"

@@ -143,7 +143,9 @@ async fn files_may_come_late_and_only_complete_ones_replace_them() {
     open.is_closed().await;
     let renewed = new.issue("web", &[WEB]);
     assert!(is_served(&proxy, &new, &renewed).await);
-    assert_eq!(proxy.stderr().matches("SVID received").count(), 2);
+    let received = || proxy.stderr().matches("SVID received").count();
+    eventually("the renewal is logged", || received() >= 2).await;
+    assert_eq!(received(), 2);
 }
 
 #[tokio::test]
