@@ -214,6 +214,11 @@ async fn consul_is_asked_for_old_data_only_if_the_route_says_so() {
     .await;
     phase_is(&proxy, "steady").await;
     assert_eq!(get(proxy.web(), "/key").await.text(), "true /key");
+    // The leader's report alone makes the group steady, so that of the follower may still be on its way.
+    eventually_async("the follower serves", || async {
+        get(proxy.web(), "/old").await.text().starts_with("false")
+    })
+    .await;
     assert_eq!(get(proxy.web(), "/old").await.text(), "false /old?stale");
     // Without a leader, Consul itself decides whom it can serve.
     agents[0].stop();

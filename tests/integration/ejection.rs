@@ -442,7 +442,8 @@ async fn one_of_three_that_fails_costs_few_requests() {
             Ok(())
         });
         let (one, two) = (Upstream::answers(200, ""), Upstream::answers(200, ""));
-        let cluster = format!("    load_balancing: random\n    outlier_detection: {detection}\n");
+        // A random balancer sometimes sends the first requests all to the bad endpoint, and then there is nothing to compare it with.
+        let cluster = format!("{IN_TURN}    outlier_detection: {detection}\n");
         let proxy = proxy(&with(
             PLAIN,
             &cluster,

@@ -212,7 +212,7 @@ async fn the_holder_of_the_lock_gets_writes_after_a_restore_to_an_earlier_timeli
     primary.lock()["timeline"] = 5.into();
     *replica.lock() = json!({ "state": "stopped", "role": "replica", "timeline": 5 });
     let proxy = proxy(&site.config(EVENTUAL, &leader)).await;
-    assert_eq!(write(&proxy, "").await.text(), "a");
+    super::conflicts::writes_go_to(&proxy, "a").await;
     primary.lock()["timeline"] = 2.into();
     eventually_async("the earlier timeline is followed", || async {
         group(&proxy).await["leader"]["epoch"].to_string().contains('2')
@@ -243,7 +243,7 @@ async fn without_a_user_the_port_of_the_database_shows_that_it_has_crashed_with_
     let database = Upstream::echo();
     let site = Site::new(&[("a", database.address()), ("b", b.address())]);
     let proxy = proxy(&site.config(EVENTUAL, &leader)).await;
-    assert_eq!(write(&proxy, "").await.text(), "a");
+    super::conflicts::writes_go_to(&proxy, "a").await;
     a.stopped().await;
     explains(&proxy, "Patroni agent that does not respond").await;
     assert_eq!(write(&proxy, "").await.text(), "a");

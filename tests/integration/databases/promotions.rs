@@ -6,7 +6,7 @@ use rustix::process::Signal;
 
 use super::conflicts::writes_go_to;
 use super::redis::pair;
-use super::{EVENTUAL, Site, asked_again, explains, reads_go_to};
+use super::{EVENTUAL, Site, asked_again, explains};
 use crate::support::client::get;
 use crate::support::group::{phase_is, write};
 use crate::support::postgres::Postgres;
@@ -17,6 +17,12 @@ use crate::support::{eventually, eventually_async};
 const POSTGRES: &str = "preset: postgres, user: test, password: p@ss, hold: 1s";
 const REDIS: &str = "preset: redis, hold: 1s, max_age: 2s";
 const BESIDE: &str = "it was promoted while the leader was still accepting writes";
+
+/// A replica can serve reads before the proxy has probed anything, and these tests need a proxy that has seen the first roles.
+async fn reads_go_to(proxy: &Proxy, path: &str, name: &str) {
+    phase_is(proxy, "steady").await;
+    super::reads_go_to(proxy, path, name).await;
+}
 
 async fn writes_move_to(proxy: &Proxy, name: &str) {
     eventually_async(&format!("{name} gets the writes"), || async {

@@ -171,6 +171,7 @@ async fn a_grpc_read_goes_to_the_primary_after_a_server_error_but_not_after_anot
             "preset: redis",
         );
         let proxy = proxy(&config.replace("endpoints: []", &endpoints)).await;
+        phase_is(&proxy, "steady").await;
         eventually_async("the replica gets a call", || async {
             let (seen, _) = status_of_call(&proxy).await;
             assert!(replica.requests() == 0 || seen == status, "{seen}");
