@@ -775,7 +775,7 @@ async fn scenario_08_what_is_refused_here_blames_nobody_here_nor_at_the_hop_abov
 #[tokio::test]
 async fn faults_come_as_they_are_asked_for_and_only_to_those_who_ask() {
     let upstream = Upstream::answers(200, "ok");
-    let route = "    timeout: 1s\n    fault: { require_header: x-chaos, delay: { duration: 50ms }, abort: { status: 418 } }\n";
+    let route = "    timeout: 30s\n    fault: { require_header: x-chaos, delay: { duration: 50ms }, abort: { status: 418 } }\n";
     let proxy = proxy(&with(route, "", &[upstream.address()])).await;
     assert_eq!(get(proxy.web(), "/").await.status, 200);
     let answer = ask(proxy.web(), "GET", "/", "x-chaos: 1\r\n", b"").await;

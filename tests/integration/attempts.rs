@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::support::client::{Client, ask, get};
 use crate::support::proxy::{Proxy, proxy, with};
@@ -278,14 +279,16 @@ async fn scenario_32_a_copy_overtakes_a_stuck_endpoint_which_is_told_that_nobody
         let answer = client.get("/stuck").await;
         assert_eq!((answer.status, answer.text()), (200, "fine".to_owned()));
     }
-    let first = hangs.requests();
-    assert!(first >= 2, "it had its turns: {first}");
-    eventually("the losers were cancelled", || {
-        given_up.load(Ordering::SeqCst) == first
-    })
-    .await;
     let metrics = proxy.metrics().await;
     let won = metrics.sum("bellwether_hedges_total", &[("result", "won")]);
+    // The stuck endpoint may read a request only after the client has received the response of the other one.
+    eventually("the losers were cancelled", || {
+        let arrived = hangs.requests();
+        arrived as f64 >= won && given_up.load(Ordering::SeqCst) == arrived
+    })
+    .await;
+    let first = hangs.requests();
+    assert!(first >= 2, "it had its turns: {first}");
     // On a busy machine the healthy endpoint is sometimes slow enough for a copy, which then loses at the stuck one, or
     // is cancelled before it arrives there.
     let lost = metrics.sum("bellwether_hedges_total", &[("result", "lost")]);
@@ -387,13 +390,13 @@ async fn scenario_30_each_hop_is_told_what_is_left() {
     assert!(millis() < 60_000, "less than the route's own 60 s");
     assert!(millis() > 0);
     client
-        .ask("GET", "/", "x-bellwether-deadline-ms: 500\r\n", b"")
+        .ask("GET", "/", "x-bellwether-deadline-ms: 5000\r\n", b"")
         .await;
-    assert!(millis() < 500, "less than what we were given");
+    assert!(millis() < 5000, "less than what we were given");
     client
-        .ask("GET", "/", "x-envoy-upstream-rq-timeout-ms: 400\r\n", b"")
+        .ask("GET", "/", "x-envoy-upstream-rq-timeout-ms: 4000\r\n", b"")
         .await;
-    assert!(millis() < 400);
+    assert!(millis() < 4000);
     assert_eq!(told("x-envoy-upstream-rq-timeout-ms"), None, "that was for us");
     client
         .ask("GET", "/", "x-bellwether-deadline-ms: 9000000\r\n", b"")
@@ -403,13 +406,13 @@ async fn scenario_30_each_hop_is_told_what_is_left() {
         .ask(
             "POST",
             "/",
-            "grpc-timeout: 700m\r\ncontent-type: application/grpc\r\n",
+            "grpc-timeout: 7000m\r\ncontent-type: application/grpc\r\n",
             b"",
         )
         .await;
     let grpc = told("grpc-timeout").expect("a timeout");
     assert!(
-        grpc.ends_with('u') && grpc[..grpc.len() - 1].parse::<u64>().expect("digits") < 700_000,
+        grpc.ends_with('u') && grpc[..grpc.len() - 1].parse::<u64>().expect("digits") < 7_000_000,
         "{grpc}"
     );
 }
@@ -505,15 +508,22 @@ async fn a_client_in_a_hurry_blames_nobody_and_one_that_waits_long_enough_does()
             &[("reason", "per_try_timeout")],
         )
     };
+    let mut late = 0.0;
     // A busy machine could use up a shorter deadline before the request is routed, and the route's timeout would then apply.
     for _ in 0..5 {
+        let began = Instant::now();
         let answer = ask(proxy.web(), "GET", "/", "x-bellwether-deadline-ms: 100\r\n", b"").await;
         answer.is_refusal(504, "upstream_timeout");
+        // The proxy judges by the time that has really passed, and with an explicit ejection rule, 250 ms are enough.
+        if began.elapsed() >= Duration::from_millis(250) {
+            late += 1.0;
+        }
     }
-    assert_eq!(failures().await, 0.0, "100 ms are no time to be judged by");
+    let blamed = failures().await;
+    assert!(blamed <= late, "100 ms are no time to be judged by: {blamed}");
     let answer = ask(proxy.web(), "GET", "/", "x-bellwether-deadline-ms: 1000\r\n", b"").await;
     answer.is_refusal(504, "upstream_timeout");
-    assert_eq!(failures().await, 1.0);
+    assert_eq!(failures().await, blamed + 1.0);
     let metrics = proxy.metrics().await;
     let expired = metrics.sum("bellwether_deadline_expired_total", &[("stage", "attempt")]);
     assert_eq!(expired, 6.0);

@@ -121,7 +121,13 @@ async fn a_body_streams_to_all_and_a_client_that_reads_nothing_slows_nobody() {
     }
     gate.send_replace(true);
     assert_eq!(get(&proxy, "/", "").await.body.len(), REST + 5);
-    assert!(is_hit(&get(&proxy, "/", "").await));
+    // A client at another worker can read the last byte before the entry is stored.
+    let fetches = app.requests();
+    eventually_async("the body is stored", || async {
+        is_hit(&get(&proxy, "/", "").await)
+    })
+    .await;
+    assert_eq!(app.requests(), fetches);
 }
 
 #[tokio::test]
