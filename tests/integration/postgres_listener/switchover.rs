@@ -169,6 +169,8 @@ async fn reads_go_on_between_a_demotion_and_the_promotion() {
     for keys in [FRESH, &format!("pool: 1, {FRESH}")] {
         let (mut primary, replica) = pair(None, "").await;
         let proxy = proxy(&config([&primary, &replica], keys)).await;
+        // A statement that runs before the catalog is loaded may have left anything behind, so its session would end with the primary.
+        reach_replica(&proxy, &session(&proxy, &[]).await).await;
         let reader = session(&proxy, &[]).await;
         reach_replica(&proxy, &reader).await;
         primary.sql("insert into t values (7)");
@@ -176,8 +178,12 @@ async fn reads_go_on_between_a_demotion_and_the_promotion() {
         primary.demote();
         // Until the former primary responds, nothing proves that the replica has its last commit.
         reader.send(&query("table t")).await;
-        waiting(&proxy, 1).await;
+        let mut answer = std::pin::pin!(reader.answer());
+        tokio::select! {
+            () = waiting(&proxy, 1) => {}
+            early = &mut answer => panic!("with {keys}, the read did not wait: {early}"),
+        }
         primary.start_again().await;
-        assert_eq!([reader.answer().await, reader.query("table t").await], ["7"; 2]);
+        assert_eq!([answer.await, reader.query("table t").await], ["7"; 2]);
     }
 }
