@@ -1,5 +1,6 @@
 //! The state of a cluster as far as fallbacks depend on it: whether it is down, healthy, or still serving in panic mode.
 
+use bellwether_core::Moment;
 use bellwether_core::arbiter::Opinion;
 use bellwether_core::diversion::DiversionGrounds;
 use bellwether_core::health::{Checks, HealthVerdict};
@@ -51,6 +52,15 @@ impl Cluster {
         listed
             .all(|endpoint| endpoint.check_verdict() == Some(HealthVerdict::Down))
             .then(|| self.state.diversion.grounds())?
+    }
+
+    /// True if real requests hang, and no endpoint responds. Refusals alone are not enough, because a check on another port counts as one.
+    pub fn is_frozen(&self, now: Moment) -> bool {
+        let listed = || self.endpoints.iter().filter(|endpoint| endpoint.is_listed());
+        let is_frozen = |endpoint: &Endpoint| endpoint.state.load.is_frozen(now);
+        let accepts =
+            |endpoint: &Endpoint| endpoint.state.last_response.reachability() == Reachability::Accepts;
+        listed().any(is_frozen) && listed().all(|endpoint| is_frozen(endpoint) || !accepts(endpoint))
     }
 
     /// True if an endpoint is in rotation and passes a health check. A refused connection does not count, because an idle standby

@@ -212,14 +212,6 @@ impl Diversion {
         self.lock().grounds()
     }
 
-    /// True if the check gets no response, and the latest write has not shown that the server is merely busy.
-    #[must_use]
-    pub fn is_silent(&self) -> bool {
-        let evidence = self.lock();
-        evidence.failed_check == Some(FailedCheck::Unanswered)
-            && (evidence.conduct == Conduct::Untested || evidence.writes.failures > 0)
-    }
-
     /// True if the fallback fails all requests, whereas only a check that still gets responses speaks against this cluster.
     #[must_use]
     pub fn does_better_than(&self, fallback: &Self) -> bool {

@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::support::client::{Answer, ask, get};
-use crate::support::eventually_async;
 use crate::support::proxy::{Proxy, proxy};
 use crate::support::upstream::Upstream;
+use crate::support::{eventually_async, soon};
 
 /// The statuses with which a site responds.
 #[derive(Clone, Copy)]
@@ -298,43 +298,48 @@ async fn the_writes_of_a_dead_canary_go_to_a_separate_fallback_only_if_it_is_kno
 async fn reads_do_not_wait_for_a_frozen_cluster_whose_writes_stay_for_a_canary() {
     let (main, second) = sites();
     let canary = Site::new("canary", WELL);
-    let route = "weighted_clusters: { main: 1, canary: 1 }, fallback: { cluster: second }";
-    let check = "health_check: { path: /health, interval: 200ms, timeout: 2s }";
-    let config = config(route, (&main, check), (&second, CHECK));
+    let route = "weighted_clusters: { main: 1, canary: 1 }, fallback: { cluster: second }, timeout: off";
+    let checked = Upstream::answers(200, "ok");
+    let check = CHECK.replace(" }", &format!(", port: {} }}", checked.address().port()));
+    let config = config(route, (&main, &check), (&second, CHECK));
     let address = canary.upstream.address();
     let proxy = started(&format!("{config}  canary: {{ endpoints: ['{address}'] }}\n")).await;
     check_becomes(&proxy, "second", true).await;
-    main.set(Statuses {
-        check: NO_RESPONSE,
-        read: NO_RESPONSE,
-        write: 500,
-    });
-    eventually_async("the check times out", || async {
+    // A site that only fails its check has what the canary has written, so it keeps its reads.
+    checked.stopped().await;
+    eventually_async("the check fails", || async {
         let labels = [("cluster", "main"), ("state", "check_failed")];
         proxy.metrics().await.sum("bellwether_endpoints", &labels) > 0.0
     })
     .await;
-    let is_read_by = async |site: &str| get(proxy.web(), "/orders").await.text() == site;
-    eventually_async("a read goes to the fallback", || is_read_by("second")).await;
-    let reached_main = main.upstream.received();
-    assert!(reached_main.iter().all(|request| request.target == "/health"));
-    eventually_async("a write fails", || async {
-        write(&proxy, "POST").await.status == 500
-    })
-    .await;
+    let keeps_its_reads = async || {
+        for _ in 0..60 {
+            assert_ne!(get(proxy.web(), "/orders").await.text(), "second");
+        }
+    };
+    keeps_its_reads().await;
 
-    // A server that is only too busy for its check keeps the reads together with the writes that it serves.
     main.set(Statuses {
-        check: NO_RESPONSE,
+        read: NO_RESPONSE,
         ..WELL
     });
+    // The route has no timeout, so a read that has gone to the frozen site never comes back.
+    let mut reads = tokio::task::JoinSet::<Answer>::new();
+    soon("a read that goes straight to the fallback", async {
+        while !std::iter::from_fn(|| reads.try_join_next()).any(|read| read.unwrap().text() == "second") {
+            reads.spawn(get(proxy.web(), "/orders"));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    })
+    .await;
+    reads.shutdown().await;
+
+    main.set(WELL);
     eventually_async("a write is served", || async {
         write(&proxy, "POST").await.text() == "main"
     })
     .await;
-    for _ in 0..20 {
-        assert!(!is_read_by("second").await);
-    }
+    keeps_its_reads().await;
     assert_eq!(second.writes(), 0);
 }
 

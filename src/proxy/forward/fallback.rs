@@ -43,7 +43,7 @@ pub(crate) fn divert(request: &Request<'_>, cx: &mut RequestCx) -> Result<(), Re
     let now = cx.worker.tools.wheel.recent();
     let diverts = |cluster: &Arc<Cluster>| match snapshot.diversion(request.route, id) {
         Some((fallback, _)) => (cluster.state.diversion).divert(&fallback.state.diversion, is_write, now),
-        None => !is_write && snapshot.diverts_reads(request.route, id),
+        None => !is_write && snapshot.diverts_reads(request.route, id, now),
     };
     if !(cx.replay.is_repeatable() && snapshot.cluster(id).is_some_and(diverts)) {
         return Ok(());

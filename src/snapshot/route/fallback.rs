@@ -9,9 +9,9 @@ use crate::{ClusterId, Snapshot};
 use bellwether_cluster::Cluster;
 use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_config::policy::{Fallback as WrittenFallback, PageClients};
-use bellwether_core::Reason;
 use bellwether_core::breaker::BreakerState;
 use bellwether_core::diversion::DiversionGrounds;
+use bellwether_core::{Moment, Reason};
 use bellwether_message::direct_response::DirectResponse;
 use bellwether_message::edits::HeaderEdits;
 use bellwether_message::operation::Operation;
@@ -170,11 +170,11 @@ impl Snapshot {
         (self.healthier_fallback(route, from)).filter(|_| !self.would_split(route, from))
     }
 
-    /// True if the fallback cluster gets at least the reads for `from`, which would only wait there. A read may leave although the
-    /// writes have to stay, because it would end at the fallback anyway.
-    pub fn diverts_reads(&self, route: &Route, from: ClusterId) -> bool {
+    /// True if the fallback cluster gets at least the reads for `from`, because they would only wait there and then end at the
+    /// fallback anyway. A failing check is no evidence of that: `from` may still serve what another weighted cluster has written.
+    pub fn diverts_reads(&self, route: &Route, from: ClusterId, now: Moment) -> bool {
         self.healthier_fallback(route, from).is_some()
-            && (self.cluster(from)).is_some_and(|main| main.state.diversion.is_silent())
+            && self.cluster(from).is_some_and(|main| main.is_frozen(now))
     }
 
     fn healthier_fallback(
