@@ -1,5 +1,6 @@
 """The rows on what an operator does with a proxy that has 10,000 routes, each with a cluster of its own."""
 
+import email.message
 import http.client
 import resource
 import subprocess
@@ -67,7 +68,7 @@ def scrape(peer: peers.Peer) -> float | None:
     return None if peer.family() == peers.Nginx else cpu_of_proxy(peer, lambda: get(peer.ports.admin, "/metrics"))
 
 
-def get(port: int, path: str) -> tuple[http.client.HTTPMessage, bytes]:
+def get(port: int, path: str) -> tuple[email.message.Message, bytes]:
     return load.fetch(urllib.request.Request(f"http://127.0.0.1:{port}{path}"))
 
 

@@ -68,9 +68,9 @@ class Streaming(load.ThreadedService):
 
 
 @contextlib.contextmanager
-def pinned(core: str) -> Iterator[None]:
+def pinned(core: str | None) -> Iterator[None]:
     usual = os.sched_getaffinity(0)
-    os.sched_setaffinity(0, {int(core)})
+    os.sched_setaffinity(0, {int(core)} if core else usual)
     try:
         yield
     finally:
@@ -87,8 +87,10 @@ class Messages(Work):
     nginx: str
 
     def kinds(self, bench: Bench) -> list[type[peers.Peer]]:
-        lines = {peers.Nginx: peers.Lines(routes=f"location = /stream {{ proxy_pass http://app; {self.nginx} }}")}
-        lines[peers.HAProxy] = peers.Lines(listener="option http-no-delay")
+        lines: dict[type[peers.Peer], peers.Lines] = {
+            peers.Nginx: peers.Lines(routes=f"location = /stream {{ proxy_pass http://app; {self.nginx} }}"),
+            peers.HAProxy: peers.Lines(listener="option http-no-delay"),
+        }
         return [kind.variant(lines=lines.get(kind.family(), peers.Lines())) for kind in bench.kinds if kind.family() != peers.Envoy]
 
     def run(self, bench: Bench) -> dict[str, list[float]]:
