@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::{fmt, io};
 
 use hyper::body::{Body, Incoming};
-use hyper::client::conn::http2::{SendRequest, handshake};
+use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper::header::HOST;
 use hyper::{Request, Response, Uri};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -16,6 +16,9 @@ use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 
 use bellwether_app::embedded::{EmbeddedProxy, OpenListeners, Status};
+
+/// With the usual 16 KiB, a large response needs four times as many writes.
+const LARGEST_FRAME: u32 = 64 * 1024;
 
 /// A proxy that runs on threads of its own inside this process. Dropping it begins a shutdown without waiting for it.
 #[derive(Debug)]
@@ -131,7 +134,9 @@ where
             return Ok(open.sender.clone());
         }
         let io = TokioIo::new(UnixStream::from_std(self.listeners.connect(&self.listener)?)?);
-        let (sender, connection) = handshake(TokioExecutor::new(), io)
+        let (sender, connection) = Builder::new(TokioExecutor::new())
+            .max_frame_size(LARGEST_FRAME)
+            .handshake(io)
             .await
             .map_err(io::Error::other)?;
         // An error of the connection also reaches its requests.
