@@ -425,7 +425,7 @@ http {{
         return [*self.command(False), "-t"]
 
     def further_servers(self) -> str:
-        """One server finds the upstream by its name, because nginx takes seconds for thousands of `server` blocks."""
+        """One server finds the upstream by its name, as HAProxy finds its backend."""
         upstreams = "".join(f"upstream s{n}.test {{ server 127.0.0.1:{self.upstreams[0]}; }}\n" for n in range(self.further_routes))
         server = f"server {{ listen 127.0.0.1:{self.ports.http}; server_name ~^s[0-9]+.test$; location / {{ proxy_pass http://$host; }} }}"
         return f"add_header x-generation {self.generation};\n{upstreams}{server}"

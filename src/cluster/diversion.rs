@@ -54,13 +54,10 @@ impl Cluster {
             .then(|| self.state.diversion.grounds())?
     }
 
-    /// True if real requests hang, and no endpoint responds. Refusals alone are not enough, because a check on another port counts as one.
+    /// True if real requests hang at every endpoint. A refused connection is no such evidence, because it may be that of a check on another port.
     pub fn is_frozen(&self, now: Moment) -> bool {
-        let listed = || self.endpoints.iter().filter(|endpoint| endpoint.is_listed());
-        let is_frozen = |endpoint: &Endpoint| endpoint.state.load.is_frozen(now);
-        let accepts =
-            |endpoint: &Endpoint| endpoint.state.last_response.reachability() == Reachability::Accepts;
-        listed().any(is_frozen) && listed().all(|endpoint| is_frozen(endpoint) || !accepts(endpoint))
+        let mut listed = self.endpoints.iter().filter(|endpoint| endpoint.is_listed());
+        listed.all(|endpoint| endpoint.state.load.is_frozen(now))
     }
 
     /// True if an endpoint is in rotation and passes a health check. A refused connection does not count, because an idle standby

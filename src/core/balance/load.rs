@@ -270,7 +270,7 @@ impl Load {
         self.hanging.load(Ordering::Relaxed)
     }
 
-    /// True if an attempt is overdue or was given up as such, and the endpoint has not responded to any other for seconds.
+    /// True if the endpoint has not responded since an overdue attempt was given up, or has been silent for seconds while one hangs.
     #[must_use]
     pub fn is_frozen(&self, now: Moment) -> bool {
         self.abandoned() != 0 || (self.hanging() > 0 && self.silence(now) >= 2.0)
