@@ -1211,7 +1211,9 @@ impl GroupState {
         let same = self.leader.filter(|leader| {
             // After a candidate that never led, it needs a new count, or all its writes would seem to be those of a former leader.
             let counted = claim.epoch.is_none() && self.highest_of(EpochKind::Proxy) == Some(leader.epoch);
-            leader.member == claim.member && (counted || claim.epoch == Some(leader.epoch))
+            // A leader that was accepted in place may return to an epoch that the disk no longer has.
+            let is_saved = self.is_durable(leader.epoch);
+            leader.member == claim.member && is_saved && (counted || claim.epoch == Some(leader.epoch))
         });
         if let Some(leader) = same {
             self.candidate = None;

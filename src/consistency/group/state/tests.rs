@@ -445,6 +445,21 @@ fn what_the_new_holder_said_before_it_held_is_no_regression() {
 }
 
 #[test]
+fn a_leader_that_returns_to_an_epoch_that_was_given_up_waits_for_the_disk() {
+    let mut scene = Scene::registry();
+    scene.registry_says(A, key(5));
+    assert_eq!(scene.leader(), Some(A));
+    scene.slow_disk = true;
+    scene.registry_says(A, key(1));
+    scene.says(A, Role::Leader, None);
+    assert_eq!(scene.waits(), Some((A, Doubt::Unsaved)));
+    scene.registry_says(A, key(5));
+    assert_eq!((scene.leader(), scene.waits()), (None, Some((A, Doubt::Unsaved))));
+    scene.step(GroupEvent::Persisted(scene.state.saving.0));
+    assert_eq!(scene.leader(), Some(A));
+}
+
+#[test]
 fn without_a_registry_a_lower_claim_is_only_stale() {
     let mut scene = Scene::new();
     scene.says(A, Role::Leader, timeline(2));
