@@ -72,7 +72,7 @@ class Cluster:
             env = [{"name": f"SETTING_{number}", "value": "x" * 70} for number in range(50)]
             labels = {"app": name, "bellwether/mesh": "true", "pod-template-hash": "6d4b75cb6d", "version": "v1"}
             self.api.put("pods", namespace, pod, {
-                "metadata": {"uid": uid, "labels": labels, "annotations": {"bellwether/injected": "0.5.0"}},
+                "metadata": {"uid": uid, "labels": labels, "annotations": {"bellwether/injected": "0.6.0"}},
                 "spec": {"serviceAccountName": name, "nodeName": node,
                          "containers": [{"name": "app", "env": env, "ports": [{"name": "http", "containerPort": 8080}]}],
                          "initContainers": [{"name": "bellwether-capture"},
@@ -99,7 +99,7 @@ class Sidecars:
         reader, writer = await asyncio.open_connection("127.0.0.1", PORT, ssl=self.tls, server_hostname="bellwether-gateway")
         calls = [{"peer": peer, "port": 8080, "requests": 60} for peer in followed]
         poll: Json = {"request": self.request, "directory": 0, "followed": followed, "wait_seconds": 10, "report": {"calls": calls}}
-        poll["report"] |= {"version": "0.5.0", "traffic": report}
+        poll["report"] |= {"version": "0.6.0", "traffic": report}
         proof = f"Bearer {token}"
         while True:
             text = json.dumps(poll)

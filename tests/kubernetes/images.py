@@ -13,8 +13,8 @@ from pathlib import Path
 from control_plane import ROOT, Json, run
 
 PAUSE = "localhost/pause:1"
-BELLWETHER = "docker.io/library/bellwether:0.5.0"
-GATEWAY = "docker.io/library/bellwether-gateway:0.5.0"
+BELLWETHER = "docker.io/library/bellwether:0.6.0"
+GATEWAY = "docker.io/library/bellwether-gateway:0.6.0"
 PYTHON = "docker.io/library/python:3.13-alpine"
 REDIS = "docker.io/library/redis:8-alpine"
 POSTGRES = "docker.io/library/postgres:18-alpine"

@@ -226,8 +226,8 @@ def main() -> int:
         return Path(path).resolve()
 
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--binary", type=absolute, default=ROOT / "target/debug/bellwether", help="becomes the image bellwether:0.5.0")
-    parser.add_argument("--controller", type=absolute, help="becomes, with --binary, the image bellwether-gateway:0.5.0")
+    parser.add_argument("--binary", type=absolute, default=ROOT / "target/debug/bellwether", help="becomes the image bellwether:0.6.0")
+    parser.add_argument("--controller", type=absolute, help="becomes, with --binary, the image bellwether-gateway:0.6.0")
     parser.add_argument("--feature-gates", choices=["on", "off"], default="on", help="of admission policies and pod certificates")
     parser.add_argument("--programs", type=absolute, default=ROOT / "target/kubernetes", help="where programs are, or get, installed")
     parser.add_argument("--inside", action="store_true", help=argparse.SUPPRESS)

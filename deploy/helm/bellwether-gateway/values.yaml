@@ -1,5 +1,5 @@
 # For the controller and for the pods of all Gateways.
-image: bellwether-gateway:0.5.0
+image: bellwether-gateway:0.6.0
 # As in a pod. Each Secret must also exist in the namespace of every Gateway.
 imagePullSecrets: []
 

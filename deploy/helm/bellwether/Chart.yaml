@@ -1,5 +1,5 @@
 apiVersion: v2
 name: bellwether
 description: Bellwether as a Deployment in front of the services of a namespace
-version: 0.5.0
-appVersion: 0.5.0
+version: 0.6.0
+appVersion: 0.6.0

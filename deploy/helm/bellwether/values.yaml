@@ -1,4 +1,4 @@
-image: bellwether:0.5.0
+image: bellwether:0.6.0
 imagePullSecrets: []
 replicas: 2
 podAnnotations: {}

@@ -10,7 +10,7 @@ spec:
         spec:
           initContainers:
             - name: bellwether-capture
-              image: bellwether:0.5.0
+              image: bellwether:0.6.0
               args: [capture, install, --inbound, "15006", --outbound, "15001", --except-user, "64102", --except-port, "9901,$(EXCEPT_PORTS)",
                 --except-outbound-port, $(EXCEPT_OUTBOUND_PORTS), --except-network, $(EXCEPT_NETWORKS)]
               env:

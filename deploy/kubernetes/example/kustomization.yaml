@@ -5,7 +5,7 @@ namespace: bellwether-example
 resources: [namespace.yaml, orders.yaml, shop.yaml]
 components: [../sidecar]
 images:
-  - { name: bellwether, newName: bellwether, newTag: 0.5.0 }   # where your nodes find the image
+  - { name: bellwether, newName: bellwether, newTag: 0.6.0 }   # where your nodes find the image
 configMapGenerator:
   - { name: app, files: [app.py] }
   - { name: orders-proxy, files: [bellwether.yaml=orders-proxy.yaml] }

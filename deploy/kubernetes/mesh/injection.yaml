@@ -18,7 +18,7 @@ spec:
   variables:
     # Where the nodes find the image. Build it from the same version as these manifests.
     - name: image
-      expression: "'bellwether:0.5.0'"
+      expression: "'bellwether:0.6.0'"
     # The signer of pod certificates, such as 'example.com/mesh'. Without one, the identity is the Secret `bellwether-ACCOUNT`.
     - name: signer
       expression: "''"

@@ -8,7 +8,7 @@ spec:
     spec:
       initContainers:
         - name: bellwether
-          image: bellwether:0.5.0
+          image: bellwether:0.6.0
           restartPolicy: Always
           args: [run, --config, /etc/bellwether/bellwether.yaml]
           env:

@@ -6,5 +6,5 @@ resources: [../../mesh]
 patches:
   - target: { kind: MutatingAdmissionPolicy }
     patch: |
-      - { op: replace, path: /spec/variables/0, value: { name: image, expression: "'bellwether:0.5.0'" } }
+      - { op: replace, path: /spec/variables/0, value: { name: image, expression: "'bellwether:0.6.0'" } }
       - { op: replace, path: /spec/variables/1, value: { name: signer, expression: "'example.com/mesh'" } }
