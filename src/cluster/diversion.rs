@@ -1,6 +1,5 @@
 //! The state of a cluster as far as fallbacks depend on it: whether it is down, healthy, or still serving in panic mode.
 
-use bellwether_core::Moment;
 use bellwether_core::arbiter::Opinion;
 use bellwether_core::diversion::DiversionGrounds;
 use bellwether_core::health::{Checks, HealthVerdict};
@@ -52,12 +51,6 @@ impl Cluster {
         listed
             .all(|endpoint| endpoint.check_verdict() == Some(HealthVerdict::Down))
             .then(|| self.state.diversion.grounds())?
-    }
-
-    /// True if real requests hang at every endpoint. A refused connection is no such evidence, because it may be that of a check on another port.
-    pub fn is_frozen(&self, now: Moment) -> bool {
-        let mut listed = self.endpoints.iter().filter(|endpoint| endpoint.is_listed());
-        listed.all(|endpoint| endpoint.state.load.is_frozen(now))
     }
 
     /// True if an endpoint is in rotation and passes a health check. A refused connection does not count, because an idle standby

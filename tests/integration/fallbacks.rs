@@ -7,9 +7,9 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use crate::support::client::{Answer, ask, get};
+use crate::support::eventually_async;
 use crate::support::proxy::{Proxy, proxy};
 use crate::support::upstream::Upstream;
-use crate::support::{eventually_async, soon};
 
 /// The statuses with which a site responds.
 #[derive(Clone, Copy)]
@@ -295,7 +295,7 @@ async fn the_writes_of_a_dead_canary_go_to_a_separate_fallback_only_if_it_is_kno
 }
 
 #[tokio::test]
-async fn reads_do_not_wait_for_a_frozen_cluster_whose_writes_stay_for_a_canary() {
+async fn a_paused_cluster_keeps_its_reads_while_its_writes_stay_for_a_canary() {
     let (main, second) = sites();
     let canary = Site::new("canary", WELL);
     let route = "weighted_clusters: { main: 1, canary: 1 }, fallback: { cluster: second }, timeout: off";
@@ -323,24 +323,22 @@ async fn reads_do_not_wait_for_a_frozen_cluster_whose_writes_stay_for_a_canary()
         read: NO_RESPONSE,
         ..WELL
     });
-    // The route has no timeout, so a read that has gone to the frozen site never comes back.
+    // The route has no timeout, so a read waits for the end of the pause. The fallback might not have what it asks for.
     let mut reads = tokio::task::JoinSet::<Answer>::new();
-    soon("a read that goes straight to the fallback", async {
-        while !std::iter::from_fn(|| reads.try_join_next()).any(|read| read.unwrap().text() == "second") {
-            reads.spawn(get(proxy.web(), "/orders"));
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    })
-    .await;
+    for _ in 0..40 {
+        reads.spawn(get(proxy.web(), "/orders"));
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
     reads.shutdown().await;
 
     main.set(WELL);
-    eventually_async("a write is served", || async {
-        write(&proxy, "POST").await.text() == "main"
+    eventually_async("a read is served", || async {
+        get(proxy.web(), "/orders").await.text() == "main"
     })
     .await;
     keeps_its_reads().await;
-    assert_eq!(second.writes(), 0);
+    let reached_second = second.upstream.received();
+    assert!(reached_second.iter().all(|request| request.target == "/health"));
 }
 
 #[tokio::test]

@@ -270,12 +270,6 @@ impl Load {
         self.hanging.load(Ordering::Relaxed)
     }
 
-    /// True if the endpoint has not responded since an overdue attempt was given up, or has been silent for seconds while one hangs.
-    #[must_use]
-    pub fn is_frozen(&self, now: Moment) -> bool {
-        self.abandoned() != 0 || (self.hanging() > 0 && self.silence(now) >= 2.0)
-    }
-
     /// True if one more request is within what the endpoint has shown to serve in time. Unfinished bodies count, or an endpoint that sends
     /// heads and then stalls would keep all requests until the first clients give up.
     pub(super) fn has_room(&self) -> bool {

@@ -39,13 +39,15 @@ pub(crate) fn divert(request: &Request<'_>, cx: &mut RequestCx) -> Result<(), Re
         return Ok(());
     };
     let snapshot = &request.view.snapshot;
+    let Some((fallback, _)) = (snapshot.diversion(request.route, id)).filter(|_| cx.replay.is_repeatable())
+    else {
+        return Ok(());
+    };
     let is_write = cx.operation() == Operation::Write;
     let now = cx.worker.tools.wheel.recent();
-    let diverts = |cluster: &Arc<Cluster>| match snapshot.diversion(request.route, id) {
-        Some((fallback, _)) => (cluster.state.diversion).divert(&fallback.state.diversion, is_write, now),
-        None => !is_write && snapshot.diverts_reads(request.route, id, now),
-    };
-    if !(cx.replay.is_repeatable() && snapshot.cluster(id).is_some_and(diverts)) {
+    let diverts =
+        |cluster: &Arc<Cluster>| (cluster.state.diversion).divert(&fallback.state.diversion, is_write, now);
+    if !snapshot.cluster(id).is_some_and(diverts) {
         return Ok(());
     }
     cx.upstream.turned_away = Some(TurnedAway::Diverted);

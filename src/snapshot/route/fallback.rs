@@ -9,9 +9,9 @@ use crate::{ClusterId, Snapshot};
 use bellwether_cluster::Cluster;
 use bellwether_cluster::active_breaker::ActiveBreaker;
 use bellwether_config::policy::{Fallback as WrittenFallback, PageClients};
+use bellwether_core::Reason;
 use bellwether_core::breaker::BreakerState;
 use bellwether_core::diversion::DiversionGrounds;
-use bellwether_core::{Moment, Reason};
 use bellwether_message::direct_response::DirectResponse;
 use bellwether_message::edits::HeaderEdits;
 use bellwether_message::operation::Operation;
@@ -167,26 +167,11 @@ impl Snapshot {
 
     /// The fallback cluster that gets the route's requests for the cluster `from` without an attempt there, and the reason for that.
     pub fn diversion(&self, route: &Route, from: ClusterId) -> Option<(&Arc<Cluster>, DiversionGrounds)> {
-        (self.healthier_fallback(route, from)).filter(|_| !self.would_split(route, from))
-    }
-
-    /// True if the fallback cluster gets at least the reads for `from`, because they would only wait there and then end at the
-    /// fallback anyway. A failing check is no evidence of that: `from` may still serve what another weighted cluster has written.
-    pub fn diverts_reads(&self, route: &Route, from: ClusterId, now: Moment) -> bool {
-        self.healthier_fallback(route, from).is_some()
-            && self.cluster(from).is_some_and(|main| main.is_frozen(now))
-    }
-
-    fn healthier_fallback(
-        &self,
-        route: &Route,
-        from: ClusterId,
-    ) -> Option<(&Arc<Cluster>, DiversionGrounds)> {
         let main = self.cluster(from)?;
         let grounds = main.diversion_grounds()?;
         // Copied writes do not take the way of other requests, and reads have to stay with them.
         let is_replicated = matches!(route.action, Action::Forward(Target::Replicated(_)));
-        if is_replicated || self.is_held_open(route, Some(from), None) {
+        if is_replicated || self.is_held_open(route, Some(from), None) || self.would_split(route, from) {
             return None;
         }
         let fallback = self.healthy_fallback(route, Reason::NoEndpoint)?;
