@@ -194,6 +194,7 @@ listeners:
 routes:
   {self.lines.routes}
 {routes}  - cluster: app
+    {"listeners: [web, web2, secure]" if self.sidecar == "inbound" else ""}
 {edit}
 {self.route}
 clusters:
