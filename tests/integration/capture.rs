@@ -11,7 +11,7 @@ fn run(script: &str, arguments: &[&str]) {
         return eprintln!("left out: capture needs root and network namespaces");
     }
     let done = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join(script))
-        .args(["--binary", env!("CARGO_BIN_EXE_bellwether")])
+        .args(["--binary", crate::support::binary()])
         .args(arguments)
         .output()
         .expect("the script starts");
@@ -146,7 +146,7 @@ mod names {
 
 mod services {
     fn run(script: &str, arguments: &[&str]) {
-        match std::path::Path::new(concat!(env!("CARGO_BIN_EXE_bellwether"), "-gateway")).exists() {
+        match std::path::Path::new(&format!("{}-gateway", crate::support::binary())).exists() {
             true => super::run(script, arguments),
             false => eprintln!("left out: bellwether-gateway is not built; add --workspace"),
         }

@@ -7,7 +7,7 @@ use crate::support::proxy::{Start, proxy, to};
 use crate::support::upstream::Upstream;
 
 pub(crate) fn run(folder: &Path, arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_bellwether"))
+    Command::new(crate::support::binary())
         .args(arguments)
         .current_dir(folder)
         .env("NO_COLOR", "1")

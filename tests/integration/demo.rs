@@ -15,7 +15,7 @@ const ANYWHERE: [&str; 5] = ["demo", "--listen", "127.0.0.1:0", "--admin", "127.
 
 /// Runs the script, in less time than people need to follow it.
 async fn chaos(further: &[&str]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bellwether"));
+    let mut command = Command::new(crate::support::binary());
     command
         .args(ANYWHERE)
         .args(["--script", "chaos", "--calm", "300ms"])
@@ -65,7 +65,7 @@ impl Drop for Terminal {
 impl Terminal {
     /// A demo that takes keys, and runs `then` in its terminal afterwards.
     fn demo(then: &str) -> (Self, ChildStdin, Said) {
-        let binary = env!("CARGO_BIN_EXE_bellwether");
+        let binary = crate::support::binary();
         let demo = format!("{binary} {}{then}", ANYWHERE.join(" "));
         // Gives the demo a terminal and passes on what it says.
         let terminal = Command::new("script")

@@ -456,7 +456,7 @@ async fn a_machine_keeps_the_lease_for_as_long_as_the_proxy_that_it_queries_runs
 
 /// Output of `bellwether leader`.
 fn bellwether(proxy: &Proxy, arguments: &[&str]) -> String {
-    let output = Command::new(env!("CARGO_BIN_EXE_bellwether"))
+    let output = Command::new(crate::support::binary())
         .args(["leader", "--admin", &proxy.admin().to_string()])
         .args(arguments)
         .stdin(Stdio::null())
@@ -651,7 +651,7 @@ fn check_refuses_two_proxies_with_different_registries() {
         ("kubernetes_lease: { name: jobs }".to_owned(), 3),
     ] {
         save("b.yaml", &registry);
-        let mut check = Command::new(env!("CARGO_BIN_EXE_bellwether"));
+        let mut check = Command::new(crate::support::binary());
         check
             .args(["check", "-c", "a.yaml", "--with", "b.yaml"])
             .current_dir(folder.path());

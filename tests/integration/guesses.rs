@@ -17,7 +17,7 @@ use follow::first_change;
 
 /// Exit code and messages of `check` in a folder.
 fn check(folder: &Path, flags: &[&str]) -> (i32, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bellwether"));
+    let mut command = Command::new(crate::support::binary());
     command
         .args(["check", "bellwether.yaml"])
         .args(flags)

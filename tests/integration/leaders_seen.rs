@@ -157,7 +157,7 @@ async fn a_group_that_is_down_does_not_keep_the_proxy_from_serving_others() {
 
 /// Runs the binary against the proxy, and gives how it ended and what it printed.
 fn run(proxy: &Proxy, arguments: &[&str]) -> (Option<i32>, String) {
-    let output = Command::new(env!("CARGO_BIN_EXE_bellwether"))
+    let output = Command::new(crate::support::binary())
         .args(arguments)
         .args(["--admin", &proxy.admin().to_string()])
         .env("NO_COLOR", "1")

@@ -75,7 +75,7 @@ async fn a_bad_configuration_is_exit_3_with_all_its_mistakes() {
 async fn checked(config: &str) -> std::process::Output {
     let folder = tempfile::tempdir().expect("a folder");
     std::fs::write(folder.path().join("bellwether.yaml"), config).expect("a writable folder");
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_bellwether"));
+    let mut command = std::process::Command::new(crate::support::binary());
     command.arg("check").current_dir(folder.path());
     command.env_remove("BELLWETHER_CONFIG").env_remove("COLUMNS");
     let output = tokio::task::spawn_blocking(move || command.output().expect("the binary was built"));
@@ -689,7 +689,7 @@ async fn scenario_40_a_state_of_another_version_is_forgotten_and_the_sockets_are
     let start = Start::new(&config);
     let file = start.folder().join("bellwether.yaml");
     let successor = Successor {
-        program: env!("CARGO_BIN_EXE_bellwether").into(),
+        program: crate::support::binary().into(),
         arguments: vec!["run".into(), "-c".into(), file.into()],
     };
     for socket in [&web, &admin] {

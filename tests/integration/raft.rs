@@ -107,7 +107,7 @@ impl Site {
 
 /// Exit code and output of `bellwether fleet`.
 fn fleet(proxy: &Proxy, arguments: &[&str]) -> (Option<i32>, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bellwether"));
+    let mut command = Command::new(crate::support::binary());
     command
         .args(["fleet", "--admin", &proxy.admin().to_string()])
         .args(arguments);

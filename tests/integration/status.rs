@@ -18,7 +18,7 @@ use crate::support::upstream::Upstream;
 use crate::support::{eventually, eventually_async, soon};
 
 fn command(proxy: &Proxy, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bellwether"));
+    let mut command = Command::new(crate::support::binary());
     command
         .args(arguments)
         .args(["--admin", &proxy.admin().to_string()])

@@ -395,7 +395,7 @@ async fn watchers_and_their_rate_are_bounded_and_each_request_is_accounted_for()
 }
 
 fn command(proxy: &Proxy, arguments: &str) -> Child {
-    Command::new(env!("CARGO_BIN_EXE_bellwether"))
+    Command::new(crate::support::binary())
         .args(["tap", "--admin", &proxy.admin().to_string()])
         .args(arguments.split_whitespace())
         .stdout(Stdio::piped())

@@ -261,7 +261,7 @@ async fn operators_may_be_served_over_tls() {
     let host = format!("host: {}\r\n", proxy.admin());
     assert_eq!(client.ask("GET", "/readyz", &host, b"").await.status, 200);
     // The command line finds certificate and address in the same file.
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_bellwether"));
+    let mut command = std::process::Command::new(crate::support::binary());
     command
         .args(["wait", "--timeout", "20s", "--admin"])
         .arg(format!("https://{}", proxy.admin()))

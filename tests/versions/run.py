@@ -4,6 +4,7 @@
     tests/versions/run.py                         everything
     tests/versions/run.py redis postgresql-18.6   all versions of one program, and one version of another
     tests/versions/run.py --quick                 the tests of the PostgreSQL pool, as in continuous integration
+    tests/versions/run.py --binary PATH           with this build of Bellwether instead of the debug build
 
 The exit code is 0 only if every version was installed, was seen running, and passed its tests.
 """
@@ -144,7 +145,16 @@ def note_versions(program: str, pid: int, seen: dict[Path, str]) -> None:
             seen[server] = version[0] if version else "an unknown version"
 
 
-def try_version(target: Target, threads: int) -> tuple[bool, str]:
+def running_proxies(pid: int) -> set[Path]:
+    """The executables of Bellwether that are running below a process."""
+    found = set()
+    for each in descendants(pid):
+        with contextlib.suppress(OSError):
+            found.add(Path(f"/proc/{each}/exe").readlink())
+    return {path for path in found if path.name == "bellwether"}
+
+
+def try_version(target: Target, threads: int, binary: Path) -> tuple[bool, str]:
     """Returns whether it has passed, and the words for its line."""
     path = LOGS / f"{target}.log"
     see = f"see {path.relative_to(ROOT)}"
@@ -159,15 +169,18 @@ def try_version(target: Target, threads: int) -> tuple[bool, str]:
         except subprocess.CalledProcessError:
             return False, f"could not be installed; {see}"
         if target.systems:
-            day = ["tests/day/maintenance/run.sh", "target/debug/bellwether"]
+            day = ["tests/day/maintenance/run.sh", str(binary)]
             command = [*day, "--together", str(min(threads, 3)), "--systems", *target.systems]
             command += ["--events", *target.tests] if target.tests else []
         else:
             command = [*CARGO_TEST, "--", "--test-threads", str(threads), *target.tests]
         seen: dict[Path, str] = {}
-        with subprocess.Popen(command, env=environment(target, prefix), stdin=subprocess.DEVNULL, stdout=log, stderr=log) as tests:
+        proxies: set[Path] = set()
+        variables = environment(target, prefix) | {"BELLWETHER_BINARY": str(binary)}
+        with subprocess.Popen(command, env=variables, stdin=subprocess.DEVNULL, stdout=log, stderr=log) as tests:
             while tests.poll() is None:
                 note_versions(target.program, tests.pid, seen)
+                proxies |= running_proxies(tests.pid)
                 time.sleep(0.25)
     said = path.read_text(errors="replace")
     versions = sorted(set(seen.values()))
@@ -180,6 +193,8 @@ def try_version(target: Target, threads: int) -> tuple[bool, str]:
         return False, f"failed ({facts}); {see}"
     if len(versions) != 1 or not f"{versions[0]}.".startswith(f"{target.version}."):
         return False, f"failed, because the tests did not use this version alone ({facts})"
+    if others := proxies - {binary}:
+        return False, f"failed, because the tests also ran {' and '.join(sorted(map(str, others)))} ({facts})"
     return True, f"passed ({facts})"
 
 
@@ -190,7 +205,11 @@ def main() -> int:
     instead.add_argument("--quick", action="store_true", help="only the tests of the PostgreSQL pool")
     instead.add_argument("--day", action="store_true", help="the maintenance day instead of the tests")
     parser.add_argument("--threads", type=int, default=3 * len(os.sched_getaffinity(0)), help="tests that run at once (three per core)")
+    parser.add_argument("--binary", type=Path, help="the Bellwether to test (the debug build)")
     options = parser.parse_args()
+    if options.binary and not (options.binary.is_file() and os.access(options.binary, os.X_OK)):
+        parser.error(f"{options.binary} is not an executable file")
+    binary = (options.binary or ROOT / "target/debug/bellwether").resolve()
     targets = [dataclasses.replace(each, tests=QUICK) for each in TARGETS if each.program == "postgresql"] if options.quick else list(TARGETS)
     if options.day:
         targets = list(DAY)
@@ -211,7 +230,7 @@ def main() -> int:
     lines, failures = [], 0
     for target in targets:
         began = time.monotonic()
-        has_passed, words = try_version(target, options.threads)
+        has_passed, words = try_version(target, options.threads, binary)
         failures += not has_passed
         lines.append(f"{target!s:<16} {time.monotonic() - began:4.0f} s  {words}")
         print(lines[-1], flush=True)

@@ -6,7 +6,7 @@ use crate::support::eventually_async;
 use crate::support::proxy::{Proxy, Start, proxy};
 
 async fn purge(proxy: &Proxy, what: &str) -> (bool, String) {
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_bellwether"));
+    let mut command = std::process::Command::new(crate::support::binary());
     command.args(["cache", "purge", what, "--admin", &proxy.admin().to_string()]);
     let output = tokio::task::spawn_blocking(move || command.output())
         .await

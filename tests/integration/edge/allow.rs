@@ -241,7 +241,7 @@ async fn explain_shows_each_setting_and_predicts_refusals() {
             "403 cors_refused",
         ),
     ] {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_bellwether"));
+        let mut command = std::process::Command::new(crate::support::binary());
         command
             .args(["explain", "-c", "bellwether.yaml"])
             .args(arguments)

@@ -188,7 +188,7 @@ async fn a_shared_file_is_checked_and_explained_outside_a_pod() {
     let config = shared(&Upstream::named("app")) + "identity: { cert: tls.crt, ca: ca.crt }\n";
     let run = |config: &str, arguments: &str| {
         std::fs::write(folder.path().join("bellwether.yaml"), config).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bellwether"));
+        let mut command = Command::new(crate::support::binary());
         command
             .current_dir(folder.path())
             .env_remove("BELLWETHER_WORKLOAD");

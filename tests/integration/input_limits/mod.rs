@@ -52,7 +52,7 @@ fn run_within(memory_mib: u64, command: &str, config: &str, files: &[(&str, &str
             "-c",
             &format!("{limits}; exec \"$0\" {command} -c bellwether.yaml"),
         ])
-        .arg(env!("CARGO_BIN_EXE_bellwether"))
+        .arg(crate::support::binary())
         .current_dir(folder.path())
         .output()
         .unwrap();

@@ -69,7 +69,7 @@ async fn run_documented(proxy: &Proxy, start: &str, keys: &[&str]) -> bool {
         .replace("localhost:8080", &proxy.web().to_string());
     let folder = tempfile::tempdir().unwrap();
     std::fs::write(folder.path().join("keys"), keys.join("\n") + "\n").unwrap();
-    let programs = Path::new(env!("CARGO_BIN_EXE_bellwether")).parent().unwrap();
+    let programs = Path::new(crate::support::binary()).parent().unwrap();
     let mut shell = std::process::Command::new("timeout");
     shell
         .args(["120", "sh", "-c", &lines])

@@ -206,7 +206,7 @@ pub(super) fn copies_command(proxy: &Proxy, arguments: &[&str]) -> String {
 
 /// Runs a command of the program, and returns what it prints.
 pub(super) fn command(proxy: &Proxy, name: &str, arguments: &[&str]) -> String {
-    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_bellwether"));
+    let mut command = std::process::Command::new(crate::support::binary());
     let output = command
         .arg(name)
         .args(arguments)

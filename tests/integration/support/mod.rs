@@ -35,6 +35,12 @@ use tokio::time::Instant;
 /// How long a test waits for what must happen. Nothing is ever claimed about how long it takes.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(90);
 
+/// The executable under test. `BELLWETHER_BINARY` selects another build than Cargo's, such as the one that is to be released.
+pub(crate) fn binary() -> &'static str {
+    static CHOSEN: LazyLock<Option<String>> = LazyLock::new(|| std::env::var("BELLWETHER_BINARY").ok());
+    CHOSEN.as_deref().unwrap_or(env!("CARGO_BIN_EXE_bellwether"))
+}
+
 /// Where upstreams and load live, so that a test that blocks does not stop them.
 pub(crate) fn background() -> &'static Runtime {
     static RUNTIME: LazyLock<Runtime> = LazyLock::new(|| {

@@ -181,7 +181,7 @@ impl Start {
     }
 
     fn command(&self) -> Command {
-        let binary = env!("CARGO_BIN_EXE_bellwether");
+        let binary = super::binary();
         if let Some(socket) = &self.socket {
             let mut command = Command::new("sh");
             command

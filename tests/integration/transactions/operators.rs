@@ -7,7 +7,7 @@ use crate::support::eventually_async;
 use crate::support::proxy::Proxy;
 
 fn cli(proxy: &Proxy, line: &str) -> String {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bellwether"));
+    let mut command = Command::new(crate::support::binary());
     let output = command
         .args(line.split(' '))
         .args(["--admin", &proxy.admin().to_string()])
