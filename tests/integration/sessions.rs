@@ -276,7 +276,16 @@ async fn a_browser_keeps_its_token_in_a_cookie_that_no_endpoint_sees() {
     for _ in 0..6 {
         let answer = ask(address, "GET", "/", &fields, b"").await;
         assert_eq!(answer.text(), "1");
+        assert!(
+            answer.fields.get("set-cookie").is_none(),
+            "it has read only its own write"
+        );
     }
+    // It reads another client's write, so it must not go back behind that.
+    ask(address, "POST", "/", "", b"").await;
+    let answer = ask(address, "GET", "/", &fields, b"").await;
+    assert_eq!(answer.text(), "2");
+    assert!(answer.fields.get("set-cookie").is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -306,7 +315,9 @@ async fn leadership_22_a_tab_that_puts_back_an_older_cookie_takes_nothing_from_t
     assert_ne!(cookie(&written), old);
     // Another tab, whose answer came later, has put the old one back.
     for _ in 0..6 {
-        assert_eq!(ask(address, "GET", "/", &old, b"").await.text(), "2");
+        let answer = ask(address, "GET", "/", &old, b"").await;
+        assert_eq!(answer.text(), "2");
+        assert_ne!(cookie(&answer), old);
     }
 }
 

@@ -198,6 +198,14 @@ impl Seen {
         self.entry.as_ref()
     }
 
+    /// True if a token with this entry tells all that matters about the session.
+    pub fn is_known_from(&self, entry: Option<&TokenEntry>) -> bool {
+        match (&self.entry, entry) {
+            (Some(own), Some(entry)) => own.is_equivalent(entry),
+            (own, entry) => own.is_none() && entry.is_none(),
+        }
+    }
+
     /// True if the client needs a new token.
     pub const fn has_news(&self) -> bool {
         self.has_news
@@ -312,9 +320,9 @@ impl Seen {
             Some(before) => before.after(&seen, forks),
             None => (seen, Past::Kept),
         };
-        let all = Some(group.sessions.add(self.number, &all, pinned_at, forks));
-        self.has_news |= self.entry != all;
-        self.entry = all;
+        let all = group.sessions.add(self.number, &all, pinned_at, forks);
+        self.has_news |= !self.is_known_from(Some(&all));
+        self.entry = Some(all);
         past
     }
 }

@@ -283,6 +283,15 @@ impl TokenEntry {
         join(self.written.as_ref(), self.read.as_ref())
     }
 
+    /// True if both restrict later reads in the same way, so that a client which has one gains nothing from the other. That is the
+    /// case after a session has only read what it wrote.
+    #[must_use]
+    pub fn is_equivalent(&self, other: &Self) -> bool {
+        self == other
+            || ((self.lineage, self.epoch, self.pinned) == (other.lineage, other.epoch, other.pinned)
+                && self.needed() == other.needed())
+    }
+
     /// Joins two entries. Also returns the history that had to give way.
     ///
     /// Of different histories, that of the later leader counts; where epochs do not tell, that of `other`, which is

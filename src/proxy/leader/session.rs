@@ -152,7 +152,7 @@ impl RequestSession {
     /// Gives the client what it has seen, if that is more than it had; for a client that keeps nothing, the store gets it.
     pub(crate) async fn give(&mut self, cx: &RequestCx, cluster: &Cluster, headers: &mut Headers) {
         // The store or the client may have missed an earlier token, such as that of a refresh in the background.
-        let is_behind = || self.seen.entry() != self.token.of(self.group);
+        let is_behind = || !self.seen.is_known_from(self.token.of(self.group));
         let is_needed = match (&self.stored, &self.terms.store) {
             (Some(_), _) => self.seen.has_news() || is_behind(),
             (None, Store::Client(_)) => {
