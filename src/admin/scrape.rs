@@ -112,10 +112,10 @@ impl Rendering {
             return Ok(Bytes::copy_from_slice(self.chunk.as_bytes()));
         };
         encoder.input().write_all(self.chunk.as_bytes())?;
-        if self.text.is_finished() {
-            encoder.finish()?;
+        match self.text.is_finished() {
+            true => self.encoder.take().map_or(Ok(Bytes::new()), BodyEncoder::finish),
+            false => Ok(encoder.output()),
         }
-        Ok(encoder.output())
     }
 }
 

@@ -1,5 +1,6 @@
 //! Compression of responses: which ones, with which coding, and the changes to their heads.
 
+use std::cell::Cell;
 use std::io::{self, Write};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
@@ -114,26 +115,55 @@ impl ContentCoding {
 }
 
 /// Encoder of one body.
-pub struct BodyEncoder(Compressor);
+pub struct BodyEncoder {
+    compressor: Compressor,
+    _place: EncoderPlace,
+}
 
 enum Compressor {
-    Gzip(flate2::write::GzEncoder<Vec<u8>>),
+    Gzip(GzipEncoder),
     Zstd(zstd::stream::write::Encoder<'static, Vec<u8>>),
+}
+
+/// Writes gzip, despite its name. Unlike `GzEncoder`, it can be used for another body.
+type GzipEncoder = flate2::write::ZlibEncoder<Vec<u8>>;
+
+thread_local! {
+    /// An encoder that has been reset. Creating one takes a fifth of the time for a body of 16 kB.
+    static SPARE_GZIP: Cell<Option<GzipEncoder>> = const { Cell::new(None) };
+}
+
+fn new_gzip_encoder() -> GzipEncoder {
+    // In zlib-rs, this level gives about the size of zlib's level 3. Smaller windows are slower.
+    let state = flate2::Compress::new_gzip(flate2::Compression::new(2), 15);
+    GzipEncoder::new_with_compress(Vec::new(), state)
+}
+
+/// Counts an encoder against [`MAX_ENCODERS`].
+struct EncoderPlace;
+
+impl EncoderPlace {
+    fn take() -> Option<Self> {
+        // Ordering: Relaxed; each worker can exceed the limit by one.
+        (ENCODERS.load(Ordering::Relaxed) < MAX_ENCODERS).then(|| {
+            ENCODERS.fetch_add(1, Ordering::Relaxed);
+            Self
+        })
+    }
+}
+
+impl Drop for EncoderPlace {
+    fn drop(&mut self) {
+        ENCODERS.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 impl BodyEncoder {
     /// Creates an encoder; none if too many exist. The levels are low, because a client waits for the result.
     pub fn new(coding: ContentCoding) -> Option<Self> {
-        // Ordering: Relaxed; each worker can exceed the limit by one.
-        if ENCODERS.load(Ordering::Relaxed) >= MAX_ENCODERS {
-            return None;
-        }
+        let _place = EncoderPlace::take()?;
         let compressor = match coding {
-            // In zlib-rs, this level gives about the size of zlib's level 3.
-            ContentCoding::Gzip => Compressor::Gzip(flate2::write::GzEncoder::new(
-                Vec::new(),
-                flate2::Compression::new(2),
-            )),
+            ContentCoding::Gzip => Compressor::Gzip(SPARE_GZIP.take().unwrap_or_else(new_gzip_encoder)),
             ContentCoding::Zstd => {
                 let mut encoder = zstd::stream::write::Encoder::new(Vec::new(), 1).ok()?;
                 // 64 KiB, which also limits the block that is compressed in one go.
@@ -141,29 +171,33 @@ impl BodyEncoder {
                 Compressor::Zstd(encoder)
             }
         };
-        ENCODERS.fetch_add(1, Ordering::Relaxed);
-        Some(Self(compressor))
+        Some(Self { compressor, _place })
     }
 
     /// Input of the encoder. After a flush a client can decode all of it.
     pub fn input(&mut self) -> &mut dyn Write {
-        match &mut self.0 {
+        match &mut self.compressor {
             Compressor::Gzip(encoder) => encoder,
             Compressor::Zstd(encoder) => encoder,
         }
     }
 
-    /// Ends the body.
-    pub fn finish(&mut self) -> io::Result<()> {
-        match &mut self.0 {
-            Compressor::Gzip(encoder) => encoder.try_finish(),
-            Compressor::Zstd(encoder) => encoder.do_finish(),
-        }
+    /// Ends the body, and returns the rest of the output.
+    pub fn finish(self) -> io::Result<Bytes> {
+        let rest = match self.compressor {
+            Compressor::Gzip(mut encoder) => {
+                let rest = encoder.reset(Vec::new())?;
+                SPARE_GZIP.set(Some(encoder));
+                rest
+            }
+            Compressor::Zstd(encoder) => encoder.finish()?,
+        };
+        Ok(rest.into())
     }
 
     /// Takes the output so far.
     pub fn output(&mut self) -> Bytes {
-        let output = match &mut self.0 {
+        let output = match &mut self.compressor {
             Compressor::Gzip(encoder) => encoder.get_mut(),
             Compressor::Zstd(encoder) => encoder.get_mut(),
         };
@@ -171,14 +205,41 @@ impl BodyEncoder {
     }
 }
 
-impl Drop for BodyEncoder {
-    fn drop(&mut self) {
-        ENCODERS.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
 impl std::fmt::Debug for BodyEncoder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("BodyEncoder")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Read as _;
+
+    use super::*;
+
+    fn gzip(content: &[u8]) -> Bytes {
+        let mut encoder = BodyEncoder::new(ContentCoding::Gzip).unwrap();
+        encoder.input().write_all(content).unwrap();
+        encoder.finish().unwrap()
+    }
+
+    #[test]
+    fn a_body_does_not_depend_on_those_that_were_compressed_before_it() {
+        let secret = b"password=hunter2;".repeat(5000);
+        for content in [&b""[..], b"password=", &secret] {
+            SPARE_GZIP.take();
+            let by_new_encoder = gzip(content);
+            let mut plain = Vec::new();
+            let mut decoder = flate2::read::GzDecoder::new(&*by_new_encoder);
+            decoder.read_to_end(&mut plain).unwrap();
+            assert!(plain == content);
+
+            gzip(&secret);
+            assert!(gzip(content) == by_new_encoder, "after a complete body");
+            let mut broken_off = BodyEncoder::new(ContentCoding::Gzip).unwrap();
+            broken_off.input().write_all(&secret).unwrap();
+            drop(broken_off);
+            assert!(gzip(content) == by_new_encoder, "after an incomplete body");
+        }
     }
 }

@@ -70,7 +70,6 @@ impl<B: Content> CompressedBody<B> {
                     Poll::Ready(trailers) => {
                         self.trailers = trailers;
                         is_finished = true;
-                        encoder.finish().map_err(failed)?;
                     }
                 }
             } else {
@@ -79,10 +78,12 @@ impl<B: Content> CompressedBody<B> {
                 self.is_flushed = false;
                 encoder.input().write_all(&slice).map_err(failed)?;
             }
-            let output = encoder.output();
-            if is_finished {
-                self.encoder = None;
-            }
+            let output = match is_finished {
+                true => (self.encoder.take())
+                    .map_or(Ok(Bytes::new()), BodyEncoder::finish)
+                    .map_err(failed)?,
+                false => encoder.output(),
+            };
             if !output.is_empty() {
                 return Poll::Ready(Some(Ok(Frame::data(output))));
             }
