@@ -500,6 +500,34 @@ async fn a_client_that_wants_to_know_is_refused_once_when_its_past_is_lost() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_that_has_not_seen_the_failover_reports_its_doubt_only_once() {
+    let strict = Setup {
+        consistency: "{ policy: read_your_writes, on_lost: reject, token: { response_header: x-position, store: header } }",
+        ..BY_HEADER
+    };
+    for (setup, first_status) in [(BY_HEADER, 200), (strict, 409)] {
+        let members = three(true);
+        let [a, b, _] = &members;
+        let before = in_front_of(&members, &setup).await;
+        let mut browser = Browser::default();
+        browser.writes(&before).await;
+        b.reaches(1);
+        fails_over(&before, a, b).await;
+
+        let after = in_front_of(&members[1..], &setup).await;
+        let answer = browser.ask(&after, "GET").await;
+        assert_eq!(answer.status, first_status);
+        let label = answer.fields.get("x-bellwether-consistency");
+        assert!(first_status == 409 || label.is_some_and(|label| label.starts_with("degraded")));
+        for _ in 0..4 {
+            let answer = browser.ask(&after, "GET").await;
+            assert_eq!((answer.status, answer.text()), (200, "1".to_owned()));
+            assert_eq!(answer.fields.get("x-bellwether-consistency"), None);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn leadership_23_replicas_that_lag_are_not_the_end_of_their_leader() {
     let members = three(true);
     let setup = Setup {

@@ -206,11 +206,11 @@ impl GroupRequest {
         if let Some(mut notes) = cx.read_notes() {
             notes.after = Some(at.clone());
         }
-        if session.seen.see(leadership, Operation::Read, leader, at) == Past::Lost {
-            self.mark_reset(cx, cluster);
-            if self.is_strict() {
-                return ResponseCheck::Fail(Reason::PositionLost, None);
-            }
+        let leader = self.placement.answering_leader(member);
+        if session.seen.see(leadership, Operation::Read, leader, at) == Past::Lost
+            && let Err(reason) = self.report_lost_read(cx, cluster)
+        {
+            return ResponseCheck::Fail(reason, None);
         }
         ResponseCheck::Pass
     }
