@@ -15,7 +15,7 @@ use http::{HeaderName, HeaderValue, StatusCode};
 use super::allow::AccessRule;
 use super::edge::EdgeRules;
 use super::shared_rate::SharedLimits;
-use bellwether_headers::Headers;
+use bellwether_headers::{Headers, ValueRef};
 use bellwether_route::{HashKey, KeySource, bucket_hash};
 use bellwether_telemetry::{RateMetrics, WorkerId};
 
@@ -261,14 +261,14 @@ impl RateLimitStatus {
         };
         let RateLimitHeaders { policy, start } = &limit.told;
         let Some(policy) = policy else { return };
-        headers.append(RATE_LIMIT_POLICY, policy.clone());
+        headers.append(RATE_LIMIT_POLICY, policy);
         let reset = whole_seconds(self.reset);
-        let mut value = String::with_capacity(start.len() + 32);
+        let mut value = String::with_capacity(start.len() + 34);
         value.push_str(start);
         value.push_str(itoa::Buffer::new().format(self.requests));
         value.push_str(";t=");
         value.push_str(itoa::Buffer::new().format(reset));
-        if let Ok(value) = HeaderValue::try_from(value) {
+        if let Some(value) = ValueRef::new(value.as_bytes()) {
             headers.append(RATE_LIMIT, value);
         }
     }

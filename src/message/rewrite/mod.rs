@@ -173,6 +173,11 @@ impl Rewrite {
         self.path.is_some()
     }
 
+    /// True if the host is rewritten.
+    pub const fn changes_host(&self) -> bool {
+        self.host.is_some()
+    }
+
     /// New target (path and query), or `None` where the path stays unchanged. `matched_prefix` is the prefix by which the route
     /// matched.
     ///

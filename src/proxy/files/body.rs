@@ -3,10 +3,12 @@
 use std::io;
 use std::ops::Range;
 use std::pin::pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bellwether_core::Moment;
 use bellwether_net::splice::Spliced;
+use bellwether_snapshot::files::FileRules;
 use bytes::Bytes;
 
 use super::file::{Access, OpenFile};
@@ -18,7 +20,8 @@ const TURN: usize = 1 << 20;
 /// A file that is too large to be read together with its head.
 #[derive(Debug)]
 pub(crate) struct FileBody {
-    disk: Disk,
+    /// The folder's queue is looked up only for a call that has to wait, which most bodies never make.
+    rules: Arc<FileRules>,
     /// None while `reading` has it.
     file: Option<OpenFile>,
     reading: Option<DiskCall<(OpenFile, Bytes)>>,
@@ -29,9 +32,9 @@ pub(crate) struct FileBody {
 }
 
 impl FileBody {
-    pub(super) const fn new(disk: Disk, file: OpenFile, unsent: Range<u64>) -> Self {
+    pub(super) const fn new(rules: Arc<FileRules>, file: OpenFile, unsent: Range<u64>) -> Self {
         Self {
-            disk,
+            rules,
             file: Some(file),
             reading: None,
             unsent,
@@ -72,7 +75,7 @@ impl FileBody {
                 return Poll::Ready(Ok((file, piece)));
             }
             self.reading = Some(
-                self.disk
+                Disk::of(&self.rules.root)
                     .call(|| file.read(part, Access::Blocking).map(|piece| (file, piece))),
             );
         }
@@ -92,7 +95,7 @@ impl FileBody {
 impl Drop for FileBody {
     fn drop(&mut self) {
         if !self.file.as_ref().is_some_and(OpenFile::closes_at_once) {
-            self.disk.close((self.file.take(), self.reading.take()));
+            Disk::of(&self.rules.root).close((self.file.take(), self.reading.take()));
         }
     }
 }

@@ -76,7 +76,7 @@ pub(crate) async fn serve(
     let Found {
         mut response, unread, ..
     } = found;
-    let body = unread.map(|(file, part)| Box::new(FileBody::new(Disk::of(&rules.root), file, part)));
+    let body = unread.map(|(file, part)| Box::new(FileBody::new(Arc::clone(rules), file, part)));
     if !response.status().is_client_error() {
         rules.headers.apply(
             response.headers_mut(),

@@ -146,7 +146,9 @@ impl<'a> RequestHead<'a> {
             self.headers
                 .insert(admit::ATTEMPT, HeaderValue::from(cx.attempts + 1));
         }
-        if self.request.route.rewrite.is_some() || self.request.entered.host.is_empty() {
+        let changes_host =
+            (self.request.route.rewrite.as_ref()).is_some_and(|rewrite| rewrite.changes_host());
+        if changes_host || self.request.entered.host.is_empty() {
             self.write_host(cx, cluster, index)?;
         }
         Ok(())
