@@ -528,6 +528,34 @@ async fn a_proxy_that_has_not_seen_the_failover_reports_its_doubt_only_once() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_token_of_a_doubtful_refusal_has_all_that_the_leader_had() {
+    let setup = Setup {
+        consistency: "{ policy: read_your_writes, on_lost: reject, wait_for_replica: off, token: { response_header: x-position, store: header } }",
+        ..BY_HEADER
+    };
+    let members = three(true);
+    let [a, b, c] = &members;
+    let before = in_front_of(&members, &setup).await;
+    let mut browser = Browser::default();
+    browser.writes(&before).await;
+    for replica in [b, c] {
+        replica.reaches(1);
+        eventually_async("it has the write", || async {
+            known(&before, replica, "position").await == "1"
+        })
+        .await;
+    }
+    fails_over(&before, a, b).await;
+    let after = in_front_of(&members[1..], &setup).await;
+    // The client's other tab writes, but its token is overwritten by that of the refusal.
+    b.reaches(2);
+    browser.ask(&after, "GET").await.is_refusal(409, "position_lost");
+    for _ in 0..6 {
+        assert_eq!(browser.reads(&before).await, 2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn leadership_23_replicas_that_lag_are_not_the_end_of_their_leader() {
     let members = three(true);
     let setup = Setup {

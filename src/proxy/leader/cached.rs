@@ -182,10 +182,12 @@ impl GroupRequest {
             && session.notes_read(level, leadership, &entry.headers)
             && let Some(at) = entry.provenance.as_ref().and_then(|known| known.at_most.clone())
             && session.seen.see(leadership, Operation::Read, None, at) == Past::Lost
-            && let Err(reason) = self.report_lost_read(cx, cluster)
         {
-            self.give_with_error(cx, cluster).await;
-            return Err(reason);
+            self.mark_reset(cx, cluster);
+            if self.is_strict() {
+                self.give_with_error(cx, cluster).await;
+                return Err(Reason::PositionLost);
+            }
         }
         if let Some(session) = &mut self.session
             && !session.spares_cookie(&entry.headers)

@@ -343,19 +343,6 @@ impl GroupRequest {
         }
     }
 
-    /// Reports that a read may lack data which its session has seen.
-    ///
-    /// # Errors
-    /// The route is strict about that. The session then begins anew, or the client would be refused again and again.
-    fn report_lost_read(&mut self, cx: &RequestCx, cluster: &Cluster) -> Result<(), Reason> {
-        self.mark_reset(cx, cluster);
-        let Some(session) = self.session.as_mut().filter(|session| session.is_strict()) else {
-            return Ok(());
-        };
-        session.seen.reset(self.placement.leadership());
-        Err(Reason::PositionLost)
-    }
-
     /// Counts a session that has lost what it had seen, and has the client told.
     pub(crate) fn mark_reset(&mut self, cx: &RequestCx, cluster: &Cluster) {
         cluster.metrics.session_token(cx.worker.id, SessionToken::Lost);

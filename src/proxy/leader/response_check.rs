@@ -207,10 +207,16 @@ impl GroupRequest {
             notes.after = Some(at.clone());
         }
         let leader = self.placement.answering_leader(member);
-        if session.seen.see(leadership, Operation::Read, leader, at) == Past::Lost
-            && let Err(reason) = self.report_lost_read(cx, cluster)
-        {
-            return ResponseCheck::Fail(reason, None);
+        if session.seen.see(leadership, Operation::Read, leader, at.clone()) == Past::Kept {
+            return ResponseCheck::Pass;
+        }
+        if session.is_strict() && leader.is_some() {
+            // Without epochs a read leaves the session on its old history, and the client would be refused again and again.
+            session.seen.see(leadership, Operation::Write, leader, at);
+        }
+        self.mark_reset(cx, cluster);
+        if self.is_strict() {
+            return ResponseCheck::Fail(Reason::PositionLost, None);
         }
         ResponseCheck::Pass
     }
