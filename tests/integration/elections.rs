@@ -76,9 +76,12 @@ pub(crate) async fn in_front_of(services: &[Service], registry: &str) -> Proxy {
 
 /// A proxy for tests that depend on which service is elected. A candidate is passed over if a single check takes longer than
 /// the check's timeout or a quarter of the lease.
-async fn patiently_electing(services: &[Service], etcd: &Etcd, elect: &str) -> Proxy {
-    let config = electing(services, &in_etcd(etcd)).replace("timeout: 300ms", "timeout: 5s");
-    Start::new(&config.replace("elect: 2s", elect)).start().await
+async fn patiently_electing(services: &[Service], registry: &str, elect: &str) -> Proxy {
+    let config = electing(services, registry).replace("timeout: 300ms", "timeout: 5s");
+    Start::new(&config.replace("elect: 2s", elect))
+        .file("token", TOKEN)
+        .start()
+        .await
 }
 
 pub(crate) fn electing(services: &[Service], registry: &str) -> String {
@@ -320,7 +323,7 @@ pub(crate) fn in_kubernetes(api: &Api) -> String {
 async fn one_endpoint_gets_all_requests_and_hears_that_it_leads() {
     let etcd = Etcd::alone().await;
     let services = services();
-    let proxy = patiently_electing(&services, &etcd, "elect: 20s").await;
+    let proxy = patiently_electing(&services, &in_etcd(&etcd), "elect: 20s").await;
     assert_eq!(
         leader(&proxy).await,
         services[0].address(),
@@ -371,7 +374,7 @@ async fn one_endpoint_gets_all_requests_and_hears_that_it_leads() {
 async fn writes_wait_for_the_successor_of_a_dead_leader() {
     let etcd = Etcd::alone().await;
     let services = services();
-    let proxy = patiently_electing(&services, &etcd, "elect: 4s").await;
+    let proxy = patiently_electing(&services, &in_etcd(&etcd), "elect: 4s").await;
     assert_eq!(leader(&proxy).await, services[0].address());
     services[0].upstream.stopped().await;
     let writes: Vec<_> = (0..100)
@@ -423,8 +426,8 @@ async fn a_machine_keeps_the_lease_for_as_long_as_the_proxy_that_it_queries_runs
     let (etcd, redis, api) = (Etcd::alone().await, Redis::start().await, Api::without_watches());
     let in_registry = async |registry: String| {
         let services = services();
-        let own = in_front_of(&services, &registry).await;
-        let other = in_front_of(&services, &registry).await;
+        let own = patiently_electing(&services, &registry, "elect: 4s").await;
+        let other = patiently_electing(&services, &registry, "elect: 4s").await;
         eventually_async("the first machine leads", || async {
             asks(&own, &services[0]).await.status == 200
         })
@@ -433,7 +436,7 @@ async fn a_machine_keeps_the_lease_for_as_long_as_the_proxy_that_it_queries_runs
         // The second machine has no proxy, and the leader's job does not run for several leases.
         for _ in 0..3 {
             assert_eq!(asks(&other, &services[2]).await.status, 409);
-            sleep(Duration::from_millis(2500)).await;
+            sleep(Duration::from_millis(4500)).await;
         }
         let asked = Instant::now();
         let last = asks(&own, &services[0]).await.json();
@@ -452,6 +455,26 @@ async fn a_machine_keeps_the_lease_for_as_long_as_the_proxy_that_it_queries_runs
         in_registry(in_redis(&redis, "jobs")),
         in_registry(in_kubernetes(&api))
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_standby_that_was_down_when_the_lease_ended_takes_over_after_further_queries() {
+    let etcd = Etcd::alone().await;
+    let services = services();
+    let proxy = patiently_electing(&services, &in_etcd(&etcd), "elect: 2s").await;
+    leader(&proxy).await;
+    let standby = &services[2];
+    for _ in 0..2 {
+        asks(&proxy, standby).await;
+        standby.is_stopped.send_replace(true);
+        sleep(Duration::from_millis(2500)).await;
+    }
+    assert_ne!(leader(&proxy).await, standby.address());
+    standby.is_stopped.send_replace(false);
+    eventually_async("the standby leads", || async {
+        asks(&proxy, standby).await.status == 200
+    })
+    .await;
 }
 
 /// Output of `bellwether leader`.
