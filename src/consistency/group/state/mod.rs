@@ -53,7 +53,7 @@ use bellwether_core::moment::Moment;
 use self::manager::Dissent;
 use super::delay::{Delay, Reached};
 use super::epoch::{Epoch, EpochGuarantee, EpochKind};
-use super::lineage::{Fork, Forks, Lineage};
+use super::lineage::{Coverage, Fork, Forks, Lineage};
 use super::observation::{Authority, Member, Observation, ObservationSource, Role};
 use super::position::Position;
 use super::set::Set;
@@ -824,7 +824,7 @@ impl GroupState {
         let Some(position) = said.position.clone() else {
             return;
         };
-        let Some(lineage) = self.lineage_of(settings, said) else {
+        let Some(lineage) = self.lineage_of(settings, said, &position) else {
             return;
         };
         let leads = said.is_own() && self.is_word_of_leader(said);
@@ -888,8 +888,8 @@ impl GroupState {
     /// History that a reported position belongs to.
     ///
     /// For reports without a history: where writes are on a quorum there is only one. Elsewhere each epoch of a leader
-    /// counts as one, and followers are on that of the present leader.
-    fn lineage_of(&self, settings: &GroupSettings, said: &Observation) -> Option<Lineage> {
+    /// counts as one, and followers are on that of the present leader, unless they still stand at a position that it never had.
+    fn lineage_of(&self, settings: &GroupSettings, said: &Observation, at: &Position) -> Option<Lineage> {
         if said.lineage.is_some() {
             return said.lineage;
         }
@@ -901,10 +901,14 @@ impl GroupState {
         if let Some(epoch) = said.epoch.filter(|_| said.is_claim() && counts) {
             return Some(self.history_of(settings, Some(epoch)));
         }
-        match self.lineage {
-            Some((lineage, since)) => (said.sent_at >= since).then_some(lineage),
-            None => Some(self.history_of(settings, None)),
-        }
+        let Some((present, since)) = self.lineage else {
+            return Some(self.history_of(settings, None));
+        };
+        let last = self.members[said.member.index()].position.as_ref();
+        let diverged = last.filter(|last| {
+            last.position == *at && self.forks.satisfies((present, at), (last.lineage, at)) == Coverage::Lost
+        });
+        (said.sent_at >= since).then(|| diverged.map_or(present, |last| last.lineage))
     }
 
     fn history_of(&self, settings: &GroupSettings, epoch: Option<Epoch>) -> Lineage {
