@@ -464,6 +464,21 @@ impl Placement {
         }
     }
 
+    /// Lets the retry of a read go to a less preferred member than those of `among`, which have all failed it. Returns false if the
+    /// last one, `index`, was not failing before the read arrived: the read may be the cause then, and must not reach the leader too.
+    pub fn widen(&mut self, cluster: &Cluster, index: usize, among: &Set) -> bool {
+        let stats = cluster.endpoints[index].stats.as_ref();
+        if !stats.is_some_and(|stats| stats.has_failed_since_before(self.routing.since)) {
+            return false;
+        }
+        for place in among.iter() {
+            if let Some(member) = self.member(cluster, place.index()) {
+                self.routing.failed_at(member);
+            }
+        }
+        true
+    }
+
     /// True if another member is asked after this refusal.
     pub fn follows(&self, refusal: MemberRefusal) -> bool {
         match refusal {
