@@ -314,6 +314,7 @@ async fn two_in_front_of(members: &[Member], redis: &Redis) -> [Proxy; 2] {
         consistency: "{ policy: read_your_writes, wait_for_replica: off, session: \"header:x-user\", token: { response_header: x-position, store: fleet } }",
         route: "",
         keys: "[one]",
+        term_is: "epoch",
         leader: leader.leak(),
     };
     let proxies = [

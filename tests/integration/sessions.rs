@@ -5,11 +5,11 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use crate::support::client::{Answer, Client, ask};
-use crate::support::eventually_async;
 use crate::support::h2::{H2, uri};
 use crate::support::proxy::{Proxy, proxy_over};
 use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
+use crate::support::{eventually, eventually_async};
 
 /// What a member has and is.
 #[derive(Clone, Copy, Debug, Default)]
@@ -18,6 +18,8 @@ struct State {
     term: u64,
     /// What it has applied; its answers are this number.
     position: u64,
+    /// It closes the connection instead of answering anything but probes.
+    is_broken: bool,
 }
 
 /// A replica of a counter: writes add one, reads say how far it has come.
@@ -46,6 +48,9 @@ impl Member {
                             .await?;
                         continue;
                     }
+                    if state.is_broken {
+                        break;
+                    }
                     let field = match says {
                         true => format!("x-position: {}\r\n", state.position),
                         false => String::new(),
@@ -66,6 +71,14 @@ impl Member {
 
     pub(crate) fn follows(&self) {
         self.state.send_modify(|state| state.leads = false);
+    }
+
+    fn joins(&self, term: u64) {
+        self.state.send_modify(|state| state.term = term);
+    }
+
+    fn breaks(&self) {
+        self.state.send_modify(|state| state.is_broken = true);
     }
 
     pub(crate) fn reaches(&self, position: u64) {
@@ -91,6 +104,8 @@ pub(crate) struct Setup {
     pub(crate) keys: &'static str,
     /// Further keys of `leader`, indented by six spaces.
     pub(crate) leader: &'static str,
+    /// The key of `leader.http` that reads a member's term.
+    pub(crate) term_is: &'static str,
 }
 
 pub(crate) const BY_HEADER: Setup = Setup {
@@ -98,6 +113,7 @@ pub(crate) const BY_HEADER: Setup = Setup {
     route: "",
     keys: "[one]",
     leader: "",
+    term_is: "epoch",
 };
 
 pub(crate) async fn in_front_of(members: &[Member], setup: &Setup) -> Proxy {
@@ -110,12 +126,13 @@ async fn in_front_over(version: Version, members: &[Member], setup: &Setup) -> P
         route,
         keys,
         leader,
+        term_is,
     } = setup;
     let endpoints: Vec<String> = members.iter().map(Member::address).collect();
     let config = format!(
         "listeners:\n  web: 127.0.0.1:0\nroutes:\n  - cluster: app\n    timeout: 20s\n    consistency: {consistency}\n{route}clusters:\n  \
          app:\n    endpoints: [{}]\n    load_balancing: round_robin\n    leader:\n      http: {{ path: /status, leader_when: \
-         {{ json: /leads, equals: true }}, epoch: /term, position: /position }}\n      interval: 50ms\n      hold: \
+         {{ json: /leads, equals: true }}, {term_is}: /term, position: /position }}\n      interval: 50ms\n      hold: \
          10s\n{leader}runtime: {{ session_keys: {keys}, overload: off }}\n",
         endpoints.join(", ")
     );
@@ -505,14 +522,21 @@ async fn a_proxy_that_has_not_seen_the_failover_reports_its_doubt_only_once() {
         consistency: "{ policy: read_your_writes, on_lost: reject, token: { response_header: x-position, store: header } }",
         ..BY_HEADER
     };
-    for (setup, first_status) in [(BY_HEADER, 200), (strict, 409)] {
+    let without_epochs = Setup {
+        term_is: "timeline",
+        ..strict
+    };
+    for (setup, first_status) in [(BY_HEADER, 200), (strict, 409), (without_epochs, 409)] {
         let members = three(true);
-        let [a, b, _] = &members;
+        let [a, b, c] = &members;
+        b.joins(1);
+        c.joins(1);
         let before = in_front_of(&members, &setup).await;
         let mut browser = Browser::default();
         browser.writes(&before).await;
         b.reaches(1);
         fails_over(&before, a, b).await;
+        c.joins(2);
 
         let after = in_front_of(&members[1..], &setup).await;
         let answer = browser.ask(&after, "GET").await;
@@ -524,6 +548,15 @@ async fn a_proxy_that_has_not_seen_the_failover_reports_its_doubt_only_once() {
             assert_eq!((answer.status, answer.text()), (200, "1".to_owned()));
             assert_eq!(answer.fields.get("x-bellwether-consistency"), None);
         }
+
+        // Like any other session, it can be served without a leader.
+        c.reaches(1);
+        eventually_async("the replica has its data", || async {
+            known(&after, c, "position").await == "1"
+        })
+        .await;
+        b.upstream.stop();
+        assert_eq!(browser.reads(&after).await, 1);
     }
 }
 
@@ -552,6 +585,97 @@ async fn the_token_of_a_doubtful_refusal_has_all_that_the_leader_had() {
     browser.ask(&after, "GET").await.is_refusal(409, "position_lost");
     for _ in 0..6 {
         assert_eq!(browser.reads(&before).await, 2);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_epochs_a_doubtful_read_counts_at_every_proxy() {
+    let setup = Setup {
+        consistency: "{ policy: monotonic, wait_for_replica: off, token: { response_header: x-position, store: header } }",
+        term_is: "timeline",
+        ..BY_HEADER
+    };
+    let members = three(true);
+    let [a, b, c] = &members;
+    for member in &members {
+        member.joins(1);
+        member.reaches(1);
+    }
+    let before = in_front_of(&members, &setup).await;
+    let mut browser = Browser::default();
+    assert_eq!(browser.reads(&before).await, 1);
+    c.joins(2);
+    fails_over(&before, a, b).await;
+    let after = in_front_of(&members[1..], &setup).await;
+    b.reaches(2);
+
+    let answer = browser.ask(&after, "GET").await;
+    let label = answer.fields.get("x-bellwether-consistency");
+    assert!(label.is_some_and(|label| label.starts_with("degraded")));
+    assert_eq!(answer.text(), "2");
+    let answer = browser.ask(&after, "GET").await;
+    let label = answer.fields.get("x-bellwether-consistency");
+    assert_eq!(label, Some("degraded; reason=lineage-unknown"));
+    for _ in 0..4 {
+        assert_eq!(browser.reads(&before).await, 2);
+    }
+    browser.writes(&after).await;
+    let answer = browser.ask(&after, "GET").await;
+    assert_eq!(answer.fields.get("x-bellwether-consistency"), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_replica_that_was_ahead_of_the_new_leader_does_not_have_its_writes() {
+    let members = three(true);
+    let [a, b, c] = &members;
+    let proxy = in_front_of(&members, &BY_HEADER).await;
+    for (member, position) in [(a, 5), (b, 1), (c, 5)] {
+        member.reaches(position);
+        eventually_async("its position is known", || async {
+            known(&proxy, member, "position").await == *position.to_string()
+        })
+        .await;
+    }
+    fails_over(&proxy, a, b).await;
+    let probes = c.upstream.requests();
+    eventually("it has been probed since", || c.upstream.requests() > probes + 2).await;
+    let mut browser = Browser::default();
+    browser.writes(&proxy).await;
+    for _ in 0..6 {
+        assert_eq!(browser.reads(&proxy).await, 2);
+    }
+
+    c.reaches(2);
+    eventually_async("it has been rewound", || async {
+        known(&proxy, c, "history").await == known(&proxy, b, "history").await
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_read_is_retried_at_the_other_role_if_its_member_was_already_failing() {
+    let (leader, replica) = (0, 1);
+    for (consistency, broken, status) in [
+        ("{ policy: eventual }", replica, 200),
+        ("{ policy: read_your_writes }", replica, 200),
+        ("{ policy: eventual, read_from: leader_preferred }", leader, 200),
+        ("{ policy: eventual, read_from: replica }", replica, 502),
+        ("{ policy: leader }", leader, 502),
+    ] {
+        let members = three(true);
+        let setup = Setup {
+            consistency,
+            ..BY_HEADER
+        };
+        let proxy = in_front_of(&members[..2], &setup).await;
+        members[broken].breaks();
+        // The first read may be what breaks its member, so it must not reach the other one.
+        let first = Browser::default().ask(&proxy, "GET").await;
+        assert_eq!(first.status, 502, "{consistency}");
+        for _ in 0..2 {
+            let answer = Browser::default().ask(&proxy, "GET").await;
+            assert_eq!(answer.status, status, "{consistency}");
+        }
     }
 }
 

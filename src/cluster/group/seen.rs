@@ -11,9 +11,7 @@ use std::time::Duration;
 use bellwether_consistency::group::consistency::StalenessBound;
 use bellwether_consistency::group::epoch::EpochKind;
 use bellwether_consistency::group::token::{GroupId, Past, TokenEntry};
-use bellwether_consistency::group::{
-    ConsistencyLevel, Epoch, GroupEvent, Leader, Lineage, Need, Operation, Position,
-};
+use bellwether_consistency::group::{ConsistencyLevel, Epoch, GroupEvent, Leader, Lineage, Need, Position};
 use bellwether_core::Moment;
 
 use super::Leadership;
@@ -257,28 +255,62 @@ impl Seen {
         self.has_news = true;
     }
 
-    /// Notes a write or a read at a position; `leader` is set if that has responded. Returns whether something that the session
-    /// had seen before is lost.
-    pub fn see(
+    /// Notes a write of `leader` at a position. Returns whether something that the session had seen before is lost.
+    pub fn see_write(
         &mut self,
         leadership: &Leadership,
-        operation: Operation,
-        leader: Option<Leader>,
+        leader: Leader,
         (lineage, position): (Lineage, Position),
     ) -> Past {
-        let mut seen = TokenEntry::new(
-            self.group,
-            lineage,
-            leader.map(|leader| leader.epoch).filter(is_shared),
-        );
-        match operation {
-            Operation::Read => seen.read = Some(position),
-            Operation::Write => seen.written = Some(position),
+        let mut seen = TokenEntry::new(self.group, lineage, Some(leader.epoch).filter(is_shared));
+        seen.written = Some(position);
+        self.share(leadership, &seen, Moment::ZERO);
+        self.add(leadership, &seen, Moment::ZERO)
+    }
+
+    /// Notes a read at a position; `leader` is set if that has responded. `is_strict` says that the client is refused unless all
+    /// that it had seen is kept.
+    pub fn see_read(
+        &mut self,
+        leadership: &Leadership,
+        leader: Option<Leader>,
+        (lineage, position): (Lineage, Position),
+        is_strict: bool,
+        now: Moment,
+    ) -> Past {
+        let epoch = leader.map(|leader| leader.epoch).filter(is_shared);
+        let seen = TokenEntry {
+            read: Some(position),
+            ..TokenEntry::new(self.group, lineage, epoch)
+        };
+        let (all, past) = self.after(leadership, &seen);
+        if past != Past::Unknown {
+            self.keep(leadership, &all, Moment::ZERO);
+            return past;
         }
-        if operation == Operation::Write {
-            self.share(leadership, &seen, Moment::ZERO);
+        let view = &leadership.group.snapshot().view;
+        match view.leader_at(now).filter(|_| view.lineage == Some(lineage)) {
+            // The session moves as it does after a write: an epoch shows that this history is the later one, and a client that
+            // is refused could never continue otherwise.
+            Some(leader) if is_strict || is_shared(&leader.epoch) => {
+                let written = TokenEntry {
+                    epoch: Some(leader.epoch).filter(is_shared),
+                    written: seen.read.clone(),
+                    ..seen
+                };
+                self.add(leadership, &written, Moment::ZERO);
+                Past::Lost
+            }
+            // No position stands for both histories, so the next proxy has to ask its leader.
+            _ => {
+                if !self.has_old_pin() {
+                    self.pin(leadership, None, now);
+                }
+                // Another request may have moved the session in the meantime.
+                self.add(leadership, &seen, Moment::ZERO);
+                Past::Unknown
+            }
         }
-        self.add(leadership, seen, Moment::ZERO)
     }
 
     /// Notes a write or a read of unknown position. Each one begins `pin_to_leader` again.
@@ -294,7 +326,7 @@ impl Seen {
         });
         seen.pinned = true;
         (self.has_news, self.is_newly_pinned) = (true, true);
-        self.add(leadership, seen, now);
+        self.add(leadership, &seen, now);
     }
 
     /// Notes a write of unknown position, or one that may not have ended.
@@ -313,17 +345,25 @@ impl Seen {
         }
     }
 
-    fn add(&mut self, leadership: &Leadership, seen: TokenEntry, pinned_at: Moment) -> Past {
+    fn add(&mut self, leadership: &Leadership, seen: &TokenEntry, pinned_at: Moment) -> Past {
+        let (all, past) = self.after(leadership, seen);
+        self.keep(leadership, &all, pinned_at);
+        past
+    }
+
+    fn after(&self, leadership: &Leadership, seen: &TokenEntry) -> (TokenEntry, Past) {
+        match &self.entry {
+            Some(before) => before.after(seen, &leadership.group.snapshot().view.forks),
+            None => (seen.clone(), Past::Kept),
+        }
+    }
+
+    /// Joins an entry with what this proxy remembers of the session, which other requests may have changed.
+    fn keep(&mut self, leadership: &Leadership, entry: &TokenEntry, pinned_at: Moment) {
         let group = &leadership.group;
-        let forks = &group.snapshot().view.forks;
-        let (all, past) = match &self.entry {
-            Some(before) => before.after(&seen, forks),
-            None => (seen, Past::Kept),
-        };
-        let all = group.sessions.add(self.number, &all, pinned_at, forks);
+        let all = (group.sessions).add(self.number, entry, pinned_at, &group.snapshot().view.forks);
         self.has_news |= !self.is_known_from(Some(&all));
         self.entry = Some(all);
-        past
     }
 }
 

@@ -66,6 +66,9 @@ pub enum Past {
     Kept,
     /// Something is lost, or may be: the response must say so.
     Lost,
+    /// The session has read another history, and nobody knows which of the two is the later one. The entry stays as it was, and
+    /// the response must say so.
+    Unknown,
 }
 
 /// Groups that a session has seen.
@@ -363,7 +366,7 @@ impl TokenEntry {
                 if is_later || back == Coverage::NotYet || answer.written.is_some() {
                     (moved, Past::Lost)
                 } else {
-                    (self.clone(), Past::Lost)
+                    (self.clone(), Past::Unknown)
                 }
             }
         }
@@ -536,7 +539,7 @@ mod tests {
             written: None,
             ..before.clone()
         };
-        assert_eq!(later.after(&read, &forks), (later.clone(), Past::Lost));
+        assert_eq!(later.after(&read, &forks), (later.clone(), Past::Unknown));
         let wrote = later.after(&before, &forks);
         assert_eq!(
             (wrote.0.written, wrote.1),

@@ -14,7 +14,7 @@ use bellwether_cluster::group::GroupSnapshot;
 use bellwether_consistency::group::cached::Provenance;
 use bellwether_consistency::group::consistency::OnStale;
 use bellwether_consistency::group::token::Past;
-use bellwether_consistency::group::{CapPreference, ConsistencyLevel, Lineage, Operation, Position};
+use bellwether_consistency::group::{CapPreference, ConsistencyLevel, Lineage, Position};
 use bellwether_core::{Moment, Reason};
 use bellwether_headers::Headers;
 use bellwether_snapshot::Route;
@@ -181,9 +181,9 @@ impl GroupRequest {
             && level > ConsistencyLevel::Eventual
             && session.notes_read(level, leadership, &entry.headers)
             && let Some(at) = entry.provenance.as_ref().and_then(|known| known.at_most.clone())
-            && session.seen.see(leadership, Operation::Read, None, at) == Past::Lost
+            && let past @ (Past::Lost | Past::Unknown) = session.see_read(cx, leadership, None, at)
         {
-            self.mark_reset(cx, cluster);
+            self.report_loss(cx, cluster, past);
             if self.is_strict() {
                 self.give_with_error(cx, cluster).await;
                 return Err(Reason::PositionLost);

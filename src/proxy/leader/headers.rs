@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::fmt::Write as _;
 
 use bellwether_consistency::group::fence::WriteOutcome;
+use bellwether_consistency::group::token::Past;
 use bellwether_consistency::group::{Basis, ConsistencyLevel};
 use bellwether_core::Reason;
 use bellwether_core::status::Harm;
@@ -102,8 +103,10 @@ impl GroupRequest {
         if self.is_short && !self.is_write() {
             return Some(HeaderValue::from_static("degraded; wanted=strong; got=leader"));
         }
-        if self.is_reset {
-            return Some(HeaderValue::from_static("reset; reason=lineage-lost"));
+        match self.past {
+            Past::Lost => return Some(HeaderValue::from_static("reset; reason=lineage-lost")),
+            Past::Unknown => return Some(HeaderValue::from_static("degraded; reason=lineage-unknown")),
+            Past::Kept => {}
         }
         let is_unprovable = self
             .session

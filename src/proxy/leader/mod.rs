@@ -15,6 +15,7 @@ mod writing_reads;
 use std::time::Duration;
 
 use bellwether_consistency::group::consistency::OnStale;
+use bellwether_consistency::group::token::Past;
 use bellwether_consistency::group::{Basis, CapPreference, ConsistencyLevel, Epoch, Leader, Need, Operation};
 use bellwether_core::{Moment, Phase, Reason};
 use http::{HeaderName, HeaderValue};
@@ -70,8 +71,8 @@ pub(crate) struct GroupRequest {
     wanted: ConsistencyLevel,
     /// The member decides how fresh the response is, as it does for a direct client.
     is_native: bool,
-    /// The session begins anew, because what it had seen is lost.
-    pub(crate) is_reset: bool,
+    /// What has become of the data that the session had seen.
+    past: Past,
     /// The client asked for linearizable reads, which this cluster cannot guarantee.
     pub(crate) is_short: bool,
     /// A response that looks like an error of Redis may be a stored value.
@@ -182,7 +183,7 @@ impl GroupRequest {
             lesson,
             is_native,
             wanted,
-            is_reset: false,
+            past: Past::Kept,
             is_short,
             may_return_value,
             is_ambiguous: false,
@@ -295,7 +296,7 @@ impl GroupRequest {
             .filter(|session| placed.is_lost && !session.seen.is_unknown())
         {
             session.seen.reset(self.placement.leadership());
-            self.mark_reset(cx, cluster);
+            self.report_loss(cx, cluster, Past::Lost);
             if self.is_strict() {
                 Box::pin(self.give_with_error(cx, cluster)).await;
                 return Err(Reason::PositionLost);
@@ -343,10 +344,10 @@ impl GroupRequest {
         }
     }
 
-    /// Counts a session that has lost what it had seen, and has the client told.
-    pub(crate) fn mark_reset(&mut self, cx: &RequestCx, cluster: &Cluster) {
+    /// Counts a session that has lost what it had seen, or may have, and has the client told.
+    fn report_loss(&mut self, cx: &RequestCx, cluster: &Cluster, past: Past) {
         cluster.metrics.session_token(cx.worker.id, SessionToken::Lost);
-        self.is_reset = true;
+        self.past = past;
     }
 }
 

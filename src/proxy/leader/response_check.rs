@@ -6,7 +6,7 @@
 
 use bellwether_consistency::group::fence::WriteOutcome;
 use bellwether_consistency::group::token::Past;
-use bellwether_consistency::group::{Basis, ConsistencyLevel, Leader, Operation, Position};
+use bellwether_consistency::group::{Basis, ConsistencyLevel, Leader, Position};
 use bellwether_core::Reason;
 use http::{HeaderValue, StatusCode};
 
@@ -112,8 +112,8 @@ impl GroupRequest {
                     self.placement.leadership(),
                     self.placement.seen(leader.member, at, is_named),
                 );
-                if session.seen.see(leadership, Operation::Write, Some(leader), at) == Past::Lost {
-                    self.mark_reset(cx, cluster);
+                if session.seen.see_write(leadership, leader, at) == Past::Lost {
+                    self.report_loss(cx, cluster, Past::Lost);
                 }
                 self.unnoted.take_if(|_| is_over);
             }
@@ -206,15 +206,11 @@ impl GroupRequest {
         if let Some(mut notes) = cx.read_notes() {
             notes.after = Some(at.clone());
         }
-        let leader = self.placement.answering_leader(member);
-        if session.seen.see(leadership, Operation::Read, leader, at.clone()) == Past::Kept {
+        let past = session.see_read(cx, leadership, leader, at);
+        if past == Past::Kept {
             return ResponseCheck::Pass;
         }
-        if session.is_strict() && leader.is_some() {
-            // Without epochs a read leaves the session on its old history, and the client would be refused again and again.
-            session.seen.see(leadership, Operation::Write, leader, at);
-        }
-        self.mark_reset(cx, cluster);
+        self.report_loss(cx, cluster, past);
         if self.is_strict() {
             return ResponseCheck::Fail(Reason::PositionLost, None);
         }

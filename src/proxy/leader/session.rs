@@ -9,8 +9,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_consistency::group::token::{GroupId, Token};
-use bellwether_consistency::group::{ConsistencyLevel, Need};
+use bellwether_consistency::group::token::{GroupId, Past, Token};
+use bellwether_consistency::group::{ConsistencyLevel, Leader, Lineage, Need, Position};
 use http::HeaderValue;
 
 use crate::request::cx::RequestCx;
@@ -106,6 +106,19 @@ impl RequestSession {
     ) -> bool {
         let has_barrier = level != ConsistencyLevel::Monotonic && leadership.reports_positions();
         !(self.is_cookie() && self.seen.is_unknown() && (has_barrier || session::may_be_shared(response)))
+    }
+
+    /// Notes a read at a position; `leader` is set if that has responded.
+    pub(crate) fn see_read(
+        &mut self,
+        cx: &RequestCx,
+        leadership: &Leadership,
+        leader: Option<Leader>,
+        at: (Lineage, Position),
+    ) -> Past {
+        let now = cx.worker.tools.wheel.recent();
+        self.seen
+            .see_read(leadership, leader, at, self.terms.is_strict, now)
     }
 
     /// True if the client gets no token with this response to a read, because a cookie would keep shared caches from storing it. A

@@ -22,6 +22,7 @@ async fn caching(members: &[Member], consistency: &'static str) -> Proxy {
         route: "    cache: { ttl: 1h, stale_if_error: 1h }\n",
         keys: "[one]",
         leader: "",
+        term_is: "epoch",
     };
     in_front_of(members, &setup).await
 }

@@ -36,18 +36,6 @@ impl Placement {
         }
     }
 
-    /// The leader, if `member` has answered a read in that role. That includes a read which is labelled as degraded because nobody
-    /// knows how the leader's history is connected to that of the session.
-    pub fn answering_leader(&self, member: Member) -> Option<Leader> {
-        match self.routing.basis() {
-            Basis::Degraded(degraded) if degraded.got == ConsistencyLevel::Leader => {
-                let leader = (self.leadership.group.snapshot().view).leader_at(self.wheel.now());
-                leader.filter(|leader| leader.member == member)
-            }
-            _ => self.routing.leader(),
-        }
-    }
-
     async fn next_position(&self, member: Member, within: Duration) -> Option<(Lineage, Position)> {
         let now = self.wheel.now();
         let until = now.plus(within).min(self.routing.deadline);

@@ -480,7 +480,7 @@ impl Sim {
                 Some(before) if label != Label::Reset => before.after(&seen, &here.view.forks),
                 _ => (seen.clone(), Past::Kept),
             };
-            lost |= past == Past::Lost;
+            lost |= past != Past::Kept;
             token.forget(GROUP);
             token.see(next);
             token.issued = wall;
