@@ -653,7 +653,7 @@ async fn a_replica_that_was_ahead_of_the_new_leader_does_not_have_its_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_is_retried_at_the_other_role_if_its_member_was_already_failing() {
+async fn a_read_is_retried_at_the_other_role_once_its_member_fails_everything() {
     let (leader, replica) = (0, 1);
     for (consistency, broken, status) in [
         ("{ policy: eventual }", replica, 200),
@@ -669,13 +669,10 @@ async fn a_read_is_retried_at_the_other_role_if_its_member_was_already_failing()
         };
         let proxy = in_front_of(&members[..2], &setup).await;
         members[broken].breaks();
-        // The first read may be what breaks its member, so it must not reach the other one.
-        let first = Browser::default().ask(&proxy, "GET").await;
-        assert_eq!(first.status, 502, "{consistency}");
-        for _ in 0..2 {
-            let answer = Browser::default().ask(&proxy, "GET").await;
-            assert_eq!(answer.status, status, "{consistency}");
-        }
+        let read = async || Browser::default().ask(&proxy, "GET").await.status;
+        // A read and its reload may be what breaks the member, so they must not reach the other one.
+        assert_eq!([read().await, read().await], [502; 2], "{consistency}");
+        assert_eq!([read().await, read().await], [status; 2], "{consistency}");
     }
 }
 

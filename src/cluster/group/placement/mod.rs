@@ -35,6 +35,9 @@ use bellwether_telemetry::{LeaderWait, WorkerId};
 
 /// Least time between two connections to a leader that refuses them while its agent still reports that it leads.
 const RECONNECT: Duration = Duration::from_millis(100);
+/// Failed attempts in a row after which an endpoint counts as broken. By default as many eject it, but only if another one has had
+/// traffic to compare it with.
+const BROKEN_AFTER: u32 = 5;
 /// Interval at which a request in the queue of the cluster looks whether its leader still leads.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
@@ -464,11 +467,14 @@ impl Placement {
         }
     }
 
-    /// Lets the retry of a read go to a less preferred member than those of `among`, which have all failed it. Returns false if the
-    /// last one, `index`, was not failing before the read arrived: the read may be the cause then, and must not reach the leader too.
+    /// Lets the retry of a read go to a less preferred member than those of `among`, which have all failed it. Returns false unless
+    /// the last one, `index`, fails everything, and began to do so before the read arrived. Otherwise a second try there may succeed,
+    /// or the read may be the cause, and must not reach the leader too.
     pub fn widen(&mut self, cluster: &Cluster, index: usize, among: &Set) -> bool {
-        let stats = cluster.endpoints[index].stats.as_ref();
-        if !stats.is_some_and(|stats| stats.has_failed_since_before(self.routing.since)) {
+        let is_broken = cluster.endpoints[index].stats.as_ref().is_some_and(|stats| {
+            stats.failures_in_a_row() >= BROKEN_AFTER && stats.has_failed_since_before(self.routing.since)
+        });
+        if !is_broken {
             return false;
         }
         for place in among.iter() {
