@@ -653,27 +653,21 @@ async fn a_replica_that_was_ahead_of_the_new_leader_does_not_have_its_writes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_read_is_retried_at_the_other_role_once_its_member_fails_everything() {
-    let (leader, replica) = (0, 1);
-    for (consistency, broken, status) in [
-        ("{ policy: eventual }", replica, 200),
-        ("{ policy: read_your_writes }", replica, 200),
-        ("{ policy: eventual, read_from: leader_preferred }", leader, 200),
-        ("{ policy: eventual, read_from: replica }", replica, 502),
-        ("{ policy: leader }", leader, 502),
-    ] {
-        let members = three(true);
-        let setup = Setup {
-            consistency,
-            ..BY_HEADER
-        };
-        let proxy = in_front_of(&members[..2], &setup).await;
-        members[broken].breaks();
-        let read = async || Browser::default().ask(&proxy, "GET").await.status;
-        // A read and its reload may be what breaks the member, so they must not reach the other one.
-        assert_eq!([read().await, read().await], [502; 2], "{consistency}");
-        assert_eq!([read().await, read().await], [status; 2], "{consistency}");
+async fn a_read_that_may_have_broken_the_only_replica_is_not_retried_at_the_leader() {
+    let members = three(true);
+    let setup = Setup {
+        consistency: "{ policy: eventual }",
+        ..BY_HEADER
+    };
+    let proxy = in_front_of(&members[..2], &setup).await;
+    members[1].breaks();
+    for _ in 0..4 {
+        assert_eq!(Browser::default().ask(&proxy, "GET").await.status, 502);
     }
+    eventually_async("the replica is ejected", || async {
+        Browser::default().ask(&proxy, "GET").await.status == 200
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -110,8 +110,6 @@ pub struct LeaderRouting {
     pub tried: Set,
     /// Members of `tried` that had not reached the position that the request needs.
     behind: Set,
-    /// Members at which a read has failed. Unlike those of `tried`, they are asked again if no other one can answer.
-    failed: Set,
     basis: Basis,
     probes: Set,
     probe_basis: Basis,
@@ -168,7 +166,6 @@ impl LeaderRouting {
             leader_deadline: since.plus(leader_wait).min(deadline),
             tried: Set::new(),
             behind: Set::new(),
-            failed: Set::new(),
             basis: Basis::Proven,
             probes: Set::new(),
             probe_basis: Basis::Proven,
@@ -185,7 +182,7 @@ impl LeaderRouting {
         &mut self,
         known: &RoutingInput<'_>,
         status: impl Fn(Member) -> MemberStatus,
-        mut may_fall_back: impl FnMut() -> bool,
+        may_fall_back: impl FnOnce() -> bool,
     ) -> RouteTo {
         self.basis = Basis::Proven;
         self.probes = Set::new();
@@ -198,8 +195,7 @@ impl LeaderRouting {
         }
         self.ask_again_who_caught_up(known);
         let statuses = MembersByStatus::of(known.view, status);
-        let verdict = (self.place_elsewhere(known, &statuses, &mut may_fall_back))
-            .unwrap_or_else(|| self.place_read(known, &statuses, may_fall_back));
+        let verdict = self.place_read(known, &statuses, may_fall_back);
         let route = self.follow(verdict, known);
         if let RouteTo::Members(members) = &route
             && !statuses.probe_due.is_empty()
@@ -245,31 +241,6 @@ impl LeaderRouting {
             RouteTo::Hold(reason)
         } else {
             RouteTo::Refuse(reason)
-        }
-    }
-
-    /// Places a read without the members at which it has failed, if the others can keep its promise.
-    fn place_elsewhere(
-        &mut self,
-        known: &RoutingInput<'_>,
-        statuses: &MembersByStatus,
-        may_fall_back: impl FnOnce() -> bool,
-    ) -> Option<ReadDecision> {
-        if self.failed.is_empty() {
-            return None;
-        }
-        let is_other = |member| statuses.in_service.contains(member) && !self.failed.contains(member);
-        match place_read(known.view, &self.read(known.session), is_other, known.now) {
-            verdict @ (ReadDecision::Serve(_) | ReadDecision::Verify(_) | ReadDecision::Wait(_)) => {
-                Some(verdict)
-            }
-            verdict @ ReadDecision::Leader(_) if !self.is_for_replicas(known.session) || may_fall_back() => {
-                Some(verdict)
-            }
-            _ => {
-                self.failed = Set::new();
-                None
-            }
         }
     }
 
@@ -433,11 +404,6 @@ impl LeaderRouting {
         if self.leader().is_none() {
             self.tried.insert(member);
         }
-    }
-
-    /// Records that a read has failed at this member, and will be retried.
-    pub fn failed_at(&mut self, member: Member) {
-        self.failed.insert(member);
     }
 
     /// Records that the response of this member lacks data that the request needs.

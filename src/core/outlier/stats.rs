@@ -252,12 +252,6 @@ impl EndpointStats {
         self.streak.failures() >= 2 && now.since(self.streak.last_failure()) < JUST_NOW
     }
 
-    /// True if the endpoint was already failing before `then`, and has had no success since.
-    #[must_use]
-    pub fn has_failed_since_before(&self, then: Moment) -> bool {
-        self.streak.failures() > 0 && self.streak.first_failure() < then
-    }
-
     /// True if the endpoint has failed lately.
     #[must_use]
     pub fn has_record(&self, settings: &OutlierSettings, now: Moment) -> bool {

@@ -35,9 +35,6 @@ use bellwether_telemetry::{LeaderWait, WorkerId};
 
 /// Least time between two connections to a leader that refuses them while its agent still reports that it leads.
 const RECONNECT: Duration = Duration::from_millis(100);
-/// Failed attempts in a row after which an endpoint counts as broken. By default as many eject it, but only if another one has had
-/// traffic to compare it with.
-const BROKEN_AFTER: u32 = 5;
 /// Interval at which a request in the queue of the cluster looks whether its leader still leads.
 const LOOK_AGAIN: Duration = Duration::from_millis(100);
 
@@ -465,24 +462,6 @@ impl Placement {
             self.routing.unreachable(member);
             self.leadership.apply(GroupEvent::ConnectFailed(member, at), now);
         }
-    }
-
-    /// Lets the retry of a read go to a less preferred member than those of `among`, which have all failed it. Returns false unless
-    /// the last one, `index`, fails everything, and began to do so before the read arrived. Otherwise a second try there may succeed,
-    /// or the read may be the cause, and must not reach the leader too.
-    pub fn widen(&mut self, cluster: &Cluster, index: usize, among: &Set) -> bool {
-        let is_broken = cluster.endpoints[index].stats.as_ref().is_some_and(|stats| {
-            stats.failures_in_a_row() >= BROKEN_AFTER && stats.has_failed_since_before(self.routing.since)
-        });
-        if !is_broken {
-            return false;
-        }
-        for place in among.iter() {
-            if let Some(member) = self.member(cluster, place.index()) {
-                self.routing.failed_at(member);
-            }
-        }
-        true
     }
 
     /// True if another member is asked after this refusal.

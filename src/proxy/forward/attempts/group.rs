@@ -258,17 +258,6 @@ impl<'a> Forwarding<'a> {
         }
     }
 
-    /// Widens the choice for the retry of a read that has tried all its endpoints: the leader can stand in for its only replica.
-    pub(super) fn widen_in_group(&mut self, index: usize) {
-        if let (Some(group_request), Some(among)) = (&mut self.group_request, &self.among)
-            && !group_request.may_write()
-            && group_request.placement.widen(self.cluster, index, among)
-        {
-            // Once the other members have failed too, the first ones get their turn again.
-            self.tried.clear();
-        }
-    }
-
     /// Tells the group, if there is one, that a member accepts no connection.
     pub(super) fn unreachable(&mut self, index: usize) {
         if let Some(group_request) = &mut self.group_request {

@@ -229,8 +229,7 @@ impl Forwarding<'_> {
         let now = cx.worker.tools.wheel.recent();
         let has_broken =
             exposure == Exposure::Maybe && matches!(trigger, RetryTrigger::Reset | RetryTrigger::Stale);
-        let is_last = !self.has_other(cx, endpoint);
-        if has_broken && is_last {
+        if has_broken && !self.has_other(cx, endpoint) {
             // A process that is dying still accepts connections. One that was tried before may be back by now.
             self.tried.clear();
         }
@@ -251,9 +250,6 @@ impl Forwarding<'_> {
         match decision {
             RetryDecision::Retry { after, target } => {
                 if let RetryTarget::Other { .. } = target {
-                    if is_last && trigger != RetryTrigger::Connect {
-                        self.widen_in_group(endpoint);
-                    }
                     self.exclude(endpoint);
                 }
                 self.next = Some(target);
