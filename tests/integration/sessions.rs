@@ -20,6 +20,17 @@ struct State {
     position: u64,
     /// It closes the connection instead of answering anything but probes.
     is_broken: bool,
+    probes: Probes,
+}
+
+/// Whether a member answers probes.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+enum Probes {
+    #[default]
+    Answered,
+    /// Until it has served a client.
+    AboutToStall,
+    Stalled,
 }
 
 /// A replica of a counter: writes add one, reads say how far it has come.
@@ -39,6 +50,12 @@ impl Member {
                 while let Some(request) = peer.request().await? {
                     if request.method == "POST" {
                         states.send_modify(|state| state.position += 1);
+                    }
+                    if request.target == "/status" {
+                        let mut changes = states.subscribe();
+                        _ = changes.wait_for(|state| state.probes != Probes::Stalled).await;
+                    } else if states.borrow().probes == Probes::AboutToStall {
+                        states.send_modify(|state| state.probes = Probes::Stalled);
                     }
                     let state = *states.borrow();
                     if request.target == "/status" {
@@ -75,6 +92,10 @@ impl Member {
 
     fn joins(&self, term: u64) {
         self.state.send_modify(|state| state.term = term);
+    }
+
+    fn treats_probes(&self, probes: Probes) {
+        self.state.send_modify(|state| state.probes = probes);
     }
 
     fn breaks(&self) {
@@ -622,6 +643,56 @@ async fn without_epochs_a_doubtful_read_counts_at_every_proxy() {
     browser.writes(&after).await;
     let answer = browser.ask(&after, "GET").await;
     assert_eq!(answer.fields.get("x-bellwether-consistency"), None);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_doubtful_read_is_labelled_although_its_position_cannot_be_found() {
+    let setup = Setup {
+        consistency: "{ policy: monotonic, wait_for_replica: off, token: { store: header } }",
+        term_is: "timeline",
+        ..BY_HEADER
+    };
+    let members = three(false);
+    let [a, b, _] = &members;
+    for member in &members {
+        member.joins(1);
+        member.reaches(1);
+    }
+    // This proxy sees only the deposed leader.
+    let deposed = in_front_of(&members[..1], &setup).await;
+    b.leads(2);
+    b.reaches(5);
+    let present = in_front_of(&members[1..2], &setup).await;
+    let mut browser = Browser::default();
+    assert_eq!(browser.reads(&present).await, 5);
+    assert_eq!(browser.reads(&deposed).await, 1);
+
+    a.treats_probes(Probes::AboutToStall);
+    let answer = browser.ask(&deposed, "GET").await;
+    let label = answer.fields.get("x-bellwether-consistency");
+    assert_eq!(answer.text(), "1");
+    assert_eq!(label, Some("degraded; reason=lineage-unknown"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_loss_of_a_write_is_reported_although_its_leader_never_told_the_position() {
+    let setup = Setup {
+        consistency: "{ policy: read_your_writes, token: { store: header } }",
+        ..BY_HEADER
+    };
+    let members = three(false);
+    let [a, b, _] = &members;
+    let proxy = in_front_of(&members, &setup).await;
+    let mut browser = Browser::default();
+    a.treats_probes(Probes::AboutToStall);
+    browser.writes(&proxy).await;
+    fails_over(&proxy, a, b).await;
+
+    for expected in [Some("reset; reason=lineage-lost"), None] {
+        let answer = browser.ask(&proxy, "GET").await;
+        assert_eq!((answer.status, answer.text()), (200, "0".to_owned()));
+        assert_eq!(answer.fields.get("x-bellwether-consistency"), expected);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -346,11 +346,13 @@ impl TokenEntry {
             read: at.clone(),
             ..answer.clone()
         };
+        // A pin stands for data at an unknown position, such as a write just before its leader crashed.
+        let at_best = if self.pinned { Past::Lost } else { Past::Kept };
         let (Some(needed), Some(at)) = (self.needed(), at) else {
-            return (moved, Past::Kept);
+            return (moved, at_best);
         };
         match forks.satisfies((answer.lineage, &at), (self.lineage, &needed)) {
-            Coverage::Covered => (moved, Past::Kept),
+            Coverage::Covered => (moved, at_best),
             Coverage::Lost => (moved, Past::Lost),
             // A write to a deposed leader will not be in the history that the session is on.
             Coverage::NotYet if answer.written.is_some() => (self.clone(), Past::Lost),

@@ -191,22 +191,29 @@ impl GroupRequest {
             return ResponseCheck::Pass;
         };
         let (leadership, is_named) = (self.placement.leadership(), named.is_some());
-        let Some(at) = self.placement.position(member, named).await else {
-            // Only the leader is certain not to be behind what has just been shown. A pin must not renew itself.
-            let is_due_to_pin = level < ConsistencyLevel::Leader && session.seen.is_pinned_for_now();
-            if leadership.reports_positions() || (is_by_leader && !is_due_to_pin) {
-                let epoch = leader.map(|leader| leader.epoch);
-                session
-                    .seen
-                    .pin(leadership, epoch, cx.worker.tools.wheel.recent());
+        let past = match self.placement.position(member, named).await {
+            Some(at) => {
+                let at = self.placement.seen(member, at, is_named);
+                if let Some(mut notes) = cx.read_notes() {
+                    notes.after = Some(at.clone());
+                }
+                session.see_read(cx, leadership, leader, at)
             }
-            return ResponseCheck::Pass;
+            None => {
+                // A slow probe must not hide that the member is on another history than the session.
+                let last = (self.placement.last_reported(member)).filter(|_| leadership.reports_positions());
+                let past = last.map_or(Past::Kept, |at| session.see_read(cx, leadership, leader, at));
+                // Only the leader is certain not to be behind what has just been shown. A pin must not renew itself.
+                let is_due_to_pin = level < ConsistencyLevel::Leader && session.seen.is_pinned_for_now();
+                if leadership.reports_positions() || (is_by_leader && !is_due_to_pin) {
+                    let epoch = leader.map(|leader| leader.epoch);
+                    session
+                        .seen
+                        .pin(leadership, epoch, cx.worker.tools.wheel.recent());
+                }
+                past
+            }
         };
-        let at = self.placement.seen(member, at, is_named);
-        if let Some(mut notes) = cx.read_notes() {
-            notes.after = Some(at.clone());
-        }
-        let past = session.see_read(cx, leadership, leader, at);
         if past == Past::Kept {
             return ResponseCheck::Pass;
         }

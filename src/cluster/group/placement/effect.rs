@@ -28,6 +28,12 @@ impl Placement {
         }
     }
 
+    /// The position that `member` has reported last. It tells the history of a response, but not how far that goes.
+    pub fn last_reported(&self, member: Member) -> Option<(Lineage, Position)> {
+        let view = &self.leadership.group.snapshot().view;
+        view.member(member)?.position.clone()
+    }
+
     /// The data that a client may have seen in a response whose [position](Self::position) is `at`.
     pub fn seen(&self, member: Member, at: (Lineage, Position), is_named: bool) -> (Lineage, Position) {
         match is_named {
