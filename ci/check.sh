@@ -12,6 +12,7 @@ export CARGO_INCREMENTAL=0
 export CARGO_TERM_COLOR="${CARGO_TERM_COLOR:-always}"
 
 step() { printf '\n=== %s (%s s)\n' "$*" "$SECONDS"; }
+step_in_time() { ci/has-time.sh "the check \"$1\"" && step "$1"; }
 have() { cargo "$1" --version >/dev/null 2>&1; }
 
 step "formatting"
@@ -25,10 +26,6 @@ else
     ci/left-out.sh "shellcheck is not installed"
 fi
 cargo clippy --workspace --all-targets --locked -- -D warnings
-
-step "the proxy compiles by itself"
-# The other members of the workspace turn on further features of its dependencies.
-cargo check --locked
 
 step "the quick tests reuse the build of cargo run"
 features() { cargo tree --locked --edges "$1" --prefix none --format '{p} {f}' | sed 's/ (\*)$//' | sort -u; }
@@ -55,8 +52,7 @@ else
     ci/left-out.sh "cargo-deny: BELLWETHER_CI_DENY has switched it off"
 fi
 
-step "documentation"
-RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --locked
+step "the manual"
 ci/site.sh target/site
 rm -rf target/manual
 deploy/packages/manual.py target/manual
@@ -78,10 +74,22 @@ for file in config/*.yaml; do
     fi
 done
 
-step "fuzz targets compile"
-# Nothing is linked, so libFuzzer need not be compiled.
-CUSTOM_LIBFUZZER_PATH=/none/libfuzzer.a CARGO_PROFILE_DEV_DEBUG=false cargo check --locked --manifest-path tests/fuzz/Cargo.toml --target-dir target/fuzz
+# Each of these compiles much of the code once more.
+if step_in_time "the proxy compiles by itself"; then
+    # The other members of the workspace turn on further features of its dependencies.
+    cargo check --locked
+fi
 
-step "models of concurrency"
-# The models run in less time than optimising them would take.
-RUSTFLAGS="--cfg loom" cargo test --locked --profile dev -p bellwether-core --lib --target-dir target/loom loom_
+if step_in_time "fuzz targets compile"; then
+    # Nothing is linked, so libFuzzer need not be compiled.
+    CUSTOM_LIBFUZZER_PATH=/none/libfuzzer.a CARGO_PROFILE_DEV_DEBUG=false cargo check --locked --manifest-path tests/fuzz/Cargo.toml --target-dir target/fuzz
+fi
+
+if step_in_time "models of concurrency"; then
+    # The models run in less time than optimising them would take.
+    RUSTFLAGS="--cfg loom" cargo test --locked --profile dev -p bellwether-core --lib --target-dir target/loom loom_
+fi
+
+if step_in_time "documentation of the code"; then
+    RUSTDOCFLAGS="-D warnings" cargo doc --workspace --no-deps --document-private-items --locked
+fi

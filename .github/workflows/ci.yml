@@ -37,7 +37,8 @@ jobs:
         run: |
           micromamba create --quiet --yes --prefix /opt/nextest --override-channels --channel conda-forge cargo-nextest=0.9.132
           ln -s /opt/nextest/bin/cargo-nextest /usr/local/bin/
-      - run: .ci/run
+      # A release leaves out no step for lack of time.
+      - run: .ci/run ${{ github.ref_type == 'tag' && '--all' || '' }}
       - name: Show what was skipped
         if: ${{ !cancelled() }}
         run: if [ -s target/left-out.txt ]; then sort -u target/left-out.txt | sed 's/^/::warning::/'; fi
