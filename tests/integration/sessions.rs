@@ -675,9 +675,9 @@ async fn a_doubtful_read_is_labelled_although_its_position_cannot_be_found() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_loss_of_a_write_is_reported_although_its_leader_never_told_the_position() {
+async fn a_write_of_unknown_position_is_doubted_after_a_failover_but_costs_no_refusal() {
     let setup = Setup {
-        consistency: "{ policy: read_your_writes, token: { store: header } }",
+        consistency: "{ policy: read_your_writes, on_lost: reject, token: { store: header } }",
         ..BY_HEADER
     };
     let members = three(false);
@@ -688,7 +688,7 @@ async fn the_loss_of_a_write_is_reported_although_its_leader_never_told_the_posi
     browser.writes(&proxy).await;
     fails_over(&proxy, a, b).await;
 
-    for expected in [Some("reset; reason=lineage-lost"), None] {
+    for expected in [Some("degraded; reason=lineage-unknown"), None] {
         let answer = browser.ask(&proxy, "GET").await;
         assert_eq!((answer.status, answer.text()), (200, "0".to_owned()));
         assert_eq!(answer.fields.get("x-bellwether-consistency"), expected);

@@ -66,6 +66,9 @@ pub enum Past {
     Kept,
     /// Something is lost, or may be: the response must say so.
     Lost,
+    /// Every known position is still there, but the session was pinned on the history that it has left. That is no evidence of a
+    /// loss, because it looks the same after a planned switchover. The response must say so, but is not refused.
+    Unproven,
     /// The session has read another history, and nobody knows which of the two is the later one. The entry stays as it was, and
     /// the response must say so.
     Unknown,
@@ -347,7 +350,7 @@ impl TokenEntry {
             ..answer.clone()
         };
         // A pin stands for data at an unknown position, such as a write just before its leader crashed.
-        let at_best = if self.pinned { Past::Lost } else { Past::Kept };
+        let at_best = if self.pinned { Past::Unproven } else { Past::Kept };
         let (Some(needed), Some(at)) = (self.needed(), at) else {
             return (moved, at_best);
         };

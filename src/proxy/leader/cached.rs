@@ -13,7 +13,6 @@ use bellwether_cluster::Cluster;
 use bellwether_cluster::group::GroupSnapshot;
 use bellwether_consistency::group::cached::Provenance;
 use bellwether_consistency::group::consistency::OnStale;
-use bellwether_consistency::group::token::Past;
 use bellwether_consistency::group::{CapPreference, ConsistencyLevel, Lineage, Position};
 use bellwether_core::{Moment, Reason};
 use bellwether_headers::Headers;
@@ -181,10 +180,9 @@ impl GroupRequest {
             && level > ConsistencyLevel::Eventual
             && session.notes_read(level, leadership, &entry.headers)
             && let Some(at) = entry.provenance.as_ref().and_then(|known| known.at_most.clone())
-            && let past @ (Past::Lost | Past::Unknown) = session.see_read(cx, leadership, None, at)
         {
-            self.report_loss(cx, cluster, past);
-            if self.is_strict() {
+            let past = session.see_read(cx, leadership, None, at);
+            if self.report_past(cx, cluster, past) {
                 self.give_with_error(cx, cluster).await;
                 return Err(Reason::PositionLost);
             }

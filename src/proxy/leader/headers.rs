@@ -105,7 +105,9 @@ impl GroupRequest {
         }
         match self.past {
             Past::Lost => return Some(HeaderValue::from_static("reset; reason=lineage-lost")),
-            Past::Unknown => return Some(HeaderValue::from_static("degraded; reason=lineage-unknown")),
+            Past::Unproven | Past::Unknown => {
+                return Some(HeaderValue::from_static("degraded; reason=lineage-unknown"));
+            }
             Past::Kept => {}
         }
         let is_unprovable = self

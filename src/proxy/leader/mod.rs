@@ -296,8 +296,7 @@ impl GroupRequest {
             .filter(|session| placed.is_lost && !session.seen.is_unknown())
         {
             session.seen.reset(self.placement.leadership());
-            self.report_loss(cx, cluster, Past::Lost);
-            if self.is_strict() {
+            if self.report_past(cx, cluster, Past::Lost) {
                 Box::pin(self.give_with_error(cx, cluster)).await;
                 return Err(Reason::PositionLost);
             }
@@ -329,11 +328,6 @@ impl GroupRequest {
         }
     }
 
-    /// True if a client whose session has lost what it had seen is refused once, and not just told.
-    pub(crate) fn is_strict(&self) -> bool {
-        self.session.as_deref().is_some_and(RequestSession::is_strict)
-    }
-
     /// Has an error of the proxy give the client what its session has seen or may have written.
     pub(crate) async fn give_with_error(&mut self, cx: &mut RequestCx, cluster: &Cluster) {
         self.pin_unnoted();
@@ -344,10 +338,20 @@ impl GroupRequest {
         }
     }
 
-    /// Counts a session that has lost what it had seen, or may have, and has the client told.
-    fn report_loss(&mut self, cx: &RequestCx, cluster: &Cluster, past: Past) {
-        cluster.metrics.session_token(cx.worker.id, SessionToken::Lost);
-        self.past = past;
+    /// Has the client told if its session may have lost what it had seen. Returns true if a read must be refused for that.
+    fn report_past(&mut self, cx: &RequestCx, cluster: &Cluster, past: Past) -> bool {
+        match past {
+            Past::Kept => false,
+            Past::Unproven => {
+                self.past = past;
+                false
+            }
+            Past::Lost | Past::Unknown => {
+                cluster.metrics.session_token(cx.worker.id, SessionToken::Lost);
+                self.past = past;
+                self.session.as_deref().is_some_and(RequestSession::is_strict)
+            }
+        }
     }
 }
 

@@ -112,9 +112,8 @@ impl GroupRequest {
                     self.placement.leadership(),
                     self.placement.seen(leader.member, at, is_named),
                 );
-                if session.seen.see_write(leadership, leader, at) == Past::Lost {
-                    self.report_loss(cx, cluster, Past::Lost);
-                }
+                let past = session.seen.see_write(leadership, leader, at);
+                self.report_past(cx, cluster, past);
                 self.unnoted.take_if(|_| is_over);
             }
             kept = match self.ack {
@@ -214,11 +213,7 @@ impl GroupRequest {
                 past
             }
         };
-        if past == Past::Kept {
-            return ResponseCheck::Pass;
-        }
-        self.report_loss(cx, cluster, past);
-        if self.is_strict() {
+        if self.report_past(cx, cluster, past) {
             return ResponseCheck::Fail(Reason::PositionLost, None);
         }
         ResponseCheck::Pass
