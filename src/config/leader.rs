@@ -211,7 +211,7 @@ object! {
         reserved_when: Option<Sp<Many<Condition>>> = none for tenants;
         /// Applies to a response that shows neither a leader nor a replica. If it meets any of these conditions, the member has stepped down. Otherwise the response is ignored.
         idle_when: Option<Sp<Many<Condition>>> = none as "the answer has the values that `leader_when` reads" for tenants;
-        /// Where the response has the epoch, a number that grows with every election, such as a Raft term. It is trusted only from members that claim to be the leader.
+        /// Where the response has the epoch, a number that grows with every election, such as a Raft term. A replica should report the epoch of the leader that it replicates from, or none.
         epoch: Option<Sp<Many<Pointer>>> = none for tenants;
         /// Where the response has the ID of the replicated cluster. A member that reports a different ID is ignored.
         cluster_id: Option<Sp<Many<Pointer>>> = none for tenants;
@@ -253,7 +253,7 @@ object! {
         reserved_when: Option<Sp<Many<Condition>>> = none for tenants;
         /// Applies to a response that shows neither a leader nor a replica. If it meets any of these conditions, the member has stepped down. Otherwise the response is ignored.
         idle_when: Option<Sp<Many<Condition>>> = none for tenants;
-        /// Where the response has the epoch, a number that grows with every election, such as a Raft term. It is trusted only from members that claim to be the leader.
+        /// Where the response has the epoch, a number that grows with every election, such as a Raft term. A replica should report the epoch of the leader that it replicates from, or none.
         epoch: Option<Sp<Many<Pointer>>> = none for tenants;
         /// Where the response has the ID of the replicated cluster. A member that reports a different ID is ignored.
         cluster_id: Option<Sp<Many<Pointer>>> = none for tenants;

@@ -119,6 +119,7 @@ mod static_leader;
 mod status;
 mod status_causes;
 mod status_incidents;
+mod stranded_replicas;
 mod streaming;
 mod strong;
 mod support;

@@ -5,11 +5,11 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use crate::support::client::{Answer, Client, ask};
+use crate::support::eventually_async;
 use crate::support::h2::{H2, uri};
 use crate::support::proxy::{Proxy, proxy_over};
 use crate::support::relay::{Version, over_both};
 use crate::support::upstream::Upstream;
-use crate::support::{eventually, eventually_async};
 
 /// What a member has and is.
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,7 +90,7 @@ impl Member {
         self.state.send_modify(|state| state.leads = false);
     }
 
-    fn joins(&self, term: u64) {
+    pub(crate) fn joins(&self, term: u64) {
         self.state.send_modify(|state| state.term = term);
     }
 
@@ -171,7 +171,7 @@ async fn in_front_over(version: Version, members: &[Member], setup: &Setup) -> P
 }
 
 /// What the proxy knows of a member.
-async fn known(proxy: &Proxy, member: &Member, what: &str) -> serde_json::Value {
+pub(crate) async fn known(proxy: &Proxy, member: &Member, what: &str) -> serde_json::Value {
     let group = proxy.admin_get("/api/v1/leaders/app").await.json();
     let endpoints = group["endpoints"].as_array().expect("endpoints").iter();
     let mut same = endpoints.filter(|endpoint| endpoint["address"] == *member.address());
@@ -179,7 +179,7 @@ async fn known(proxy: &Proxy, member: &Member, what: &str) -> serde_json::Value 
 }
 
 /// A leader dies with what only it had, and the next one goes on without that.
-async fn fails_over(proxy: &Proxy, from: &Member, to: &Member) {
+pub(crate) async fn fails_over(proxy: &Proxy, from: &Member, to: &Member) {
     from.upstream.stop();
     to.leads(2);
     eventually_async("the next one leads", || async {
@@ -191,12 +191,12 @@ async fn fails_over(proxy: &Proxy, from: &Member, to: &Member) {
 
 /// A client that keeps its token.
 #[derive(Clone, Default)]
-struct Browser {
+pub(crate) struct Browser {
     token: Option<String>,
 }
 
 impl Browser {
-    async fn ask(&mut self, proxy: &Proxy, method: &str) -> Answer {
+    pub(crate) async fn ask(&mut self, proxy: &Proxy, method: &str) -> Answer {
         let fields = match &self.token {
             Some(token) => format!("x-bellwether-session: {token}\r\n"),
             None => String::new(),
@@ -208,13 +208,13 @@ impl Browser {
         answer
     }
 
-    async fn reads(&mut self, proxy: &Proxy) -> u64 {
+    pub(crate) async fn reads(&mut self, proxy: &Proxy) -> u64 {
         let answer = self.ask(proxy, "GET").await;
         assert_eq!(answer.status, 200, "{answer:?}");
         answer.text().parse().expect("a number")
     }
 
-    async fn writes(&mut self, proxy: &Proxy) {
+    pub(crate) async fn writes(&mut self, proxy: &Proxy) {
         let answer = self.ask(proxy, "POST").await;
         assert_eq!(answer.status, 200, "{answer:?}");
     }
@@ -693,34 +693,6 @@ async fn a_write_of_unknown_position_is_doubted_after_a_failover_but_costs_no_re
         assert_eq!((answer.status, answer.text()), (200, "0".to_owned()));
         assert_eq!(answer.fields.get("x-bellwether-consistency"), expected);
     }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_replica_that_was_ahead_of_the_new_leader_does_not_have_its_writes() {
-    let members = three(true);
-    let [a, b, c] = &members;
-    let proxy = in_front_of(&members, &BY_HEADER).await;
-    for (member, position) in [(a, 5), (b, 1), (c, 5)] {
-        member.reaches(position);
-        eventually_async("its position is known", || async {
-            known(&proxy, member, "position").await == *position.to_string()
-        })
-        .await;
-    }
-    fails_over(&proxy, a, b).await;
-    let probes = c.upstream.requests();
-    eventually("it has been probed since", || c.upstream.requests() > probes + 2).await;
-    let mut browser = Browser::default();
-    browser.writes(&proxy).await;
-    for _ in 0..6 {
-        assert_eq!(browser.reads(&proxy).await, 2);
-    }
-
-    c.reaches(2);
-    eventually_async("it has been rewound", || async {
-        known(&proxy, c, "history").await == known(&proxy, b, "history").await
-    })
-    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

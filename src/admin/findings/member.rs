@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use bellwether_consistency::group::consistency::{OnStale, ReadFrom};
-use bellwether_consistency::group::view::Staleness;
+use bellwether_consistency::group::view::{Following, Staleness};
 use bellwether_consistency::group::{
-    CapPreference, ConsistencyLevel, Coverage, LeaderKnowledge, LeaderRouting, Lineage, Member, MemberStatus,
-    Need, Observation, Operation, Position, ReadPolicy, Role, RouteTo, RoutingInput,
+    CapPreference, ConsistencyLevel, LeaderKnowledge, LeaderRouting, Lineage, Member, MemberStatus, Need,
+    Observation, Operation, Position, ReadPolicy, Role, RouteTo, RoutingInput,
 };
 use bellwether_core::moment::Moment;
 use bellwether_core::status::words::{one_line, shell_word, span};
@@ -39,6 +39,8 @@ enum Trouble {
     /// With the age of its last report.
     Silent(Option<Duration>),
     ClaimsToLead,
+    Diverged,
+    Unconfirmed,
     Stopped(Duration),
     FarBehind(Duration),
     /// For the bound of this route or listener.
@@ -91,10 +93,10 @@ impl<'a> GroupReview<'a> {
         if self.now.since(since) < SETTLES + 2 * self.interval {
             return None;
         }
-        let reader = self
-            .readers
-            .iter()
-            .find(|(_, policy)| self.is_routed_to(member, *policy, &status));
+        let reader = self.readers.iter().find(|(_, policy)| {
+            let is_spared = matches!(trouble, Trouble::Unconfirmed) && policy.level.is_session();
+            !is_spared && self.is_routed_to(member, *policy, &status)
+        });
         let (impact, does) = match reader {
             Some((name, _)) => (
                 Impact::Later,
@@ -112,9 +114,8 @@ impl<'a> GroupReview<'a> {
     }
 
     fn track_progress(&self, member: Member, watch: &mut MemberWatch) {
-        let is_lacking = |(lineage, position): &(Lineage, Position)| {
-            self.view.satisfies(member, *lineage, position) != Coverage::Covered
-        };
+        let is_lacking =
+            |(lineage, position): &(Lineage, Position)| !self.view.reports(member, *lineage, position);
         let (Some(own), Some(latest)) = (
             self.position(member),
             self.leader_position().filter(|at| is_lacking(at)),
@@ -173,6 +174,9 @@ impl<'a> GroupReview<'a> {
         if known.role == Role::Reserved {
             return None;
         }
+        if known.following == Following::Diverged {
+            return Some(Trouble::Diverged);
+        }
         // Only the time up to its report is evidence.
         let lasted = |mark: &Option<(_, Moment)>| {
             mark.as_ref()
@@ -186,6 +190,11 @@ impl<'a> GroupReview<'a> {
         let behind = staleness.map_or(lasted(&watch.lacks), Staleness::age);
         if !is_level && behind >= FAR_BEHIND + self.interval {
             return Some(Trouble::FarBehind(behind));
+        }
+        if known.following == Following::Unconfirmed
+            && self.readers.iter().any(|(_, policy)| uses_positions(policy))
+        {
+            return Some(Trouble::Unconfirmed);
         }
         let (reader, _) = self
             .readers
@@ -255,6 +264,15 @@ impl<'a> GroupReview<'a> {
                 .why("Another member is the leader. If this one is a former leader, it may have the only copy of its last writes, \
                     and of any that bypass the proxy.")
                 .you("Stop this member, and save any writes that only it has before you make it a replica of the current leader."),
+            Trouble::Diverged => new("replica_diverged", "has writes that the leader lacks")
+                .why("This replica reported a position that the leader had not reached, so it probably still \
+                    follows a former leader. It may have the only copy of that leader's last writes.")
+                .you("Save any writes that only this replica has, then rebuild it from the current leader. Drain it in the meantime."),
+            Trouble::Unconfirmed => new("replica_unconfirmed", "may still follow a former leader")
+                .why("This replica does not report the current epoch, and has not been seen to keep up with the \
+                    leader's writes yet. Until then, reads that depend on its position go to other members.")
+                .you("Check that it replicates from the current leader. If it does, this ends with further writes, or as soon as \
+                    the replica reports its leader's epoch or `timeline`."),
             Trouble::Stopped(time) => new("replica_stopped", "has stopped replicating")
                 .why(format!("This replica is missing writes from the leader, and its replication \
                     position has not advanced for {}.", span(time)))
@@ -270,6 +288,10 @@ impl<'a> GroupReview<'a> {
                     be well above `leader.interval`."),
         }
     }
+}
+
+const fn uses_positions(policy: &ReadPolicy) -> bool {
+    policy.level.is_session() || matches!(policy.level, ConsistencyLevel::BoundedStaleness(_))
 }
 
 /// True for the problem of a member that gets reads all the same. No request fails, but users may be affected.

@@ -12,7 +12,7 @@ use bellwether_consistency::group::state::tenure::RegistryCount;
 use bellwether_consistency::group::succession::DatabaseFacts;
 use bellwether_consistency::group::writing_reads::WritingReads;
 use bellwether_consistency::group::{
-    self, Effect, Epoch, GroupEvent, GroupSettings, GroupState, Leader, LeaderKnowledge, Lineage, Position,
+    Effect, Epoch, GroupEvent, GroupSettings, GroupState, Leader, LeaderKnowledge, Lineage, Position,
 };
 use bellwether_core::Moment;
 use bellwether_core::budget::Budget;
@@ -284,8 +284,8 @@ impl Group {
             {
                 return Replicated::Outbid;
             }
-            let has_it =
-                |member: &Member| view.satisfies(*member, lineage, position) == group::Coverage::Covered;
+            // A follower can only be confirmed by writes, so these cannot wait for that.
+            let has_it = |member: &Member| view.reports(*member, lineage, position);
             let trusted = view.trusted();
             let holders = trusted
                 .iter()

@@ -14,7 +14,7 @@ use super::epoch::Epoch;
 use super::lineage::{Coverage, Lineage};
 use super::observation::Member;
 use super::position::Position;
-use super::view::{GroupPhase, LeaderKnowledge};
+use super::view::{Following, GroupPhase, LeaderKnowledge};
 use bellwether_core::moment::Moment;
 
 /// What is known about the state of the data behind a cached response.
@@ -37,7 +37,8 @@ impl Provenance {
     /// on since it responded.
     #[must_use]
     pub fn new(view: &LeaderKnowledge, member: Member, requested: Moment) -> Self {
-        let is_trusted = view.trusted().contains(member) && !is_in_doubt(view);
+        let follows = (view.member(member)).is_some_and(|known| known.following == Following::Confirmed);
+        let is_trusted = follows && view.trusted().contains(member) && !is_in_doubt(view);
         Self {
             at_least: view.member(member).and_then(|known| known.position.clone()),
             at_most: None,

@@ -84,6 +84,19 @@ pub struct Leader {
     pub usable_until: Moment,
 }
 
+/// Whether a member's position belongs to the history under which it is known. That is in doubt only for a follower whose
+/// reports name no history, because it may have stayed with a former leader.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+pub enum Following {
+    /// The position belongs to that history.
+    #[default]
+    Confirmed,
+    /// Nothing shows that yet, so the position proves nothing to a read.
+    Unconfirmed,
+    /// The member has a position that the leader did not have. It only serves eventual reads.
+    Diverged,
+}
+
 /// Knowledge about one member.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct MemberView {
@@ -96,10 +109,20 @@ pub struct MemberView {
     pub foreign: bool,
     /// Last known position, and the history that it belongs to.
     pub position: Option<(Lineage, Position)>,
+    /// Whether that history is certain.
+    pub following: Following,
     /// Time before which every committed write is contained in the member's data.
     pub proven: Option<Moment>,
     /// Reported replication lag, and the time at which the member was asked.
     pub lag: Option<(Duration, Moment)>,
+}
+
+impl MemberView {
+    /// Last known position, if its history is certain.
+    #[must_use]
+    pub fn confirmed_position(&self) -> Option<&(Lineage, Position)> {
+        (self.position.as_ref()).filter(|_| self.following == Following::Confirmed)
+    }
 }
 
 /// Age of a member's data, and the kind of evidence for it.
@@ -187,10 +210,13 @@ impl LeaderKnowledge {
         each.map(|(place, member)| (Member(place as u16), member))
     }
 
-    /// Members that may serve levels above eventual: those of this cluster that do not wrongly claim to lead.
+    /// Members that may serve levels above eventual: those of this cluster that neither wrongly claim to lead nor
+    /// have diverged.
     #[must_use]
     pub fn trusted(&self) -> Set {
-        let honest = |member: &MemberView| !member.foreign && !member.stale_claimant;
+        let honest = |member: &MemberView| {
+            !member.foreign && !member.stale_claimant && member.following != Following::Diverged
+        };
         let trusted = self.all().filter(|(_, member)| honest(member));
         trusted.map(|(member, _)| member).collect()
     }
@@ -214,7 +240,7 @@ impl LeaderKnowledge {
     /// Distance of a member behind the leader in positions or bytes, where positions can be counted.
     #[must_use]
     pub fn distance(&self, member: Member) -> Option<u64> {
-        let (own, at) = self.member(member)?.position.as_ref()?;
+        let (own, at) = self.member(member)?.confirmed_position()?;
         let (line, leads_at) = self.member(self.incumbent?.member)?.position.as_ref()?;
         if own != line {
             return None;
@@ -225,9 +251,18 @@ impl LeaderKnowledge {
     /// Tells whether a member has reached `position` of `lineage`.
     #[must_use]
     pub fn satisfies(&self, member: Member, lineage: Lineage, position: &Position) -> Coverage {
-        match self.member(member).and_then(|member| member.position.as_ref()) {
+        match self.member(member).and_then(MemberView::confirmed_position) {
             Some((own, at)) => self.forks.satisfies((*own, at), (lineage, position)),
             None => Coverage::Unknown,
         }
+    }
+
+    /// True if a member reports that it has reached `position` of `lineage`, even if it is [`Following::Unconfirmed`].
+    #[must_use]
+    pub fn reports(&self, member: Member, lineage: Lineage, position: &Position) -> bool {
+        let reported = self.member(member).and_then(|member| member.position.as_ref());
+        reported.is_some_and(|(own, at)| {
+            self.forks.satisfies((*own, at), (lineage, position)) == Coverage::Covered
+        })
     }
 }

@@ -297,7 +297,10 @@ impl Placement {
             .filter(|member| snapshot.status(cluster, *member, now) != MemberStatus::Out)
             .collect();
         // A wait that was in vain shows a little less than its length.
-        let is_in_time = |member: Member| has_it(member) || snapshot.delay(member) <= policy.wait * 3 / 4;
+        let is_in_time = |member: Member| match view.reports(member, lineage, position) {
+            true => has_it(member),
+            false => snapshot.delay(member) <= policy.wait * 3 / 4,
+        };
         let has_hope = replicas.iter().any(is_in_time);
         if !has_hope {
             self.leadership

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use bellwether_consistency::group::fence::{AckDecision, WriteOutcome, is_read_current, judge_ack};
+use bellwether_consistency::group::view::Following;
 use bellwether_consistency::group::{
     Basis, ConsistencyLevel, Coverage, Leader, Lineage, Member, Need, Position,
 };
@@ -79,7 +80,9 @@ impl Placement {
             (Need::Nothing, _) => true,
             (Need::Position(lineage, position), Some(at)) => {
                 let view = &self.leadership.group.snapshot().view;
-                view.forks.satisfies(at, (lineage, position)) == Coverage::Covered
+                // The leader may have changed since the member was chosen.
+                (view.member(member)).is_some_and(|known| known.following == Following::Confirmed)
+                    && view.forks.satisfies(at, (lineage, position)) == Coverage::Covered
             }
             (Need::Position(..), None) | (Need::Leader, _) => false,
         };

@@ -21,7 +21,7 @@ use super::lineage::{Coverage, Lineage};
 use super::observation::{Member, Role};
 use super::position::Position;
 use super::set::Set;
-use super::view::{GroupPhase, Leader, LeaderKnowledge};
+use super::view::{Following, GroupPhase, Leader, LeaderKnowledge};
 
 /// Consistency that a read is promised, the weakest first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
@@ -596,7 +596,12 @@ impl Placing<'_> {
 
     /// Usable members that may serve levels above eventual.
     fn honest(&self) -> Set {
-        let mistaken = |member: &Member| self.view.member(*member).is_none_or(|known| known.stale_claimant);
+        let is_eventual = self.policy.level == ConsistencyLevel::Eventual;
+        let mistaken = |member: &Member| {
+            (self.view.member(*member)).is_none_or(|known| {
+                known.stale_claimant || (known.following == Following::Diverged && !is_eventual)
+            })
+        };
         self.usable.iter().filter(|member| !mistaken(member)).collect()
     }
 

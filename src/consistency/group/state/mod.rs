@@ -38,6 +38,7 @@
 //! that was accepted. Memory is bounded: one observation per member and source, one epoch per kind, [`Forks::MOST`]
 //! forks, [`Samples::MOST`](super::staleness::Samples::MOST) samples, [`HISTORY`] changes of leader.
 
+mod allegiance;
 mod choice;
 mod identity;
 mod locks;
@@ -50,16 +51,17 @@ use std::time::Duration;
 
 use bellwether_core::moment::Moment;
 
+use self::allegiance::{Allegiance, Origin};
 use self::manager::Dissent;
 use super::delay::{Delay, Reached};
 use super::epoch::{Epoch, EpochGuarantee, EpochKind};
-use super::lineage::{Coverage, Fork, Forks, Lineage};
+use super::lineage::{Fork, Forks, Lineage};
 use super::observation::{Authority, Member, Observation, ObservationSource, Role};
 use super::position::Position;
 use super::set::Set;
 use super::staleness::Samples;
 use super::succession::{DatabaseFacts, Lock, Standing, Succession};
-use super::view::{GroupPhase, Leader, LeaderKnowledge, MemberView};
+use super::view::{Following, GroupPhase, Leader, LeaderKnowledge, MemberView};
 
 /// Durability of an acknowledged write when the leader is lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default)]
@@ -355,6 +357,7 @@ struct MemberEvidence {
     position: Option<PositionSeen>,
     /// Last position on the previous history: what a new leader had when it took over.
     prior: Option<PositionSeen>,
+    allegiance: Allegiance,
     lag: Option<(Duration, Moment)>,
     delay: Delay,
     /// Epoch in which a registry names the member, and the time since which it has done so without a break. Reports of
@@ -374,6 +377,7 @@ struct MemberEvidence {
 #[derive(Debug, Clone, PartialEq)]
 struct PositionSeen {
     lineage: Lineage,
+    origin: Origin,
     position: Position,
     sent_at: Moment,
     received_at: Moment,
@@ -432,6 +436,8 @@ pub struct GroupState {
     forks: Forks,
     cluster_id: Option<Arc<str>>,
     lineage: Option<(Lineage, Moment)>,
+    /// Start of the leadership that the members' allegiance refers to.
+    allegiance_since: Option<Moment>,
     leader: Option<Leader>,
     candidate: Option<PendingLeader>,
     waiting: Option<WaitingLeader>,
@@ -469,6 +475,7 @@ impl GroupState {
             forks: Forks::new(),
             cluster_id: None,
             lineage: None,
+            allegiance_since: None,
             leader: None,
             candidate: None,
             waiting: None,
@@ -576,10 +583,8 @@ impl GroupState {
                 .position
                 .as_ref()
                 .map(|seen| (seen.lineage, seen.position.clone())),
-            proven: known
-                .position
-                .as_ref()
-                .and_then(|seen| self.samples.proven(seen.lineage, &seen.position, &self.forks)),
+            following: self.following(Member(place as u16)),
+            proven: self.proven(known),
             lag: known.lag,
         });
         LeaderKnowledge {
@@ -824,13 +829,19 @@ impl GroupState {
         let Some(position) = said.position.clone() else {
             return;
         };
-        let Some(lineage) = self.lineage_of(settings, said, &position) else {
+        let told = self.lineage_of(settings, said);
+        let Some(lineage) = told.or_else(|| self.assumed_lineage(settings, said)) else {
             return;
+        };
+        let origin = match told {
+            Some(_) => Origin::Told,
+            None => self.assumed_origin(said, &position),
         };
         let leads = said.is_own() && self.is_word_of_leader(said);
         let known = &mut self.members[said.member.index()];
         let seen = PositionSeen {
             lineage,
+            origin,
             position,
             sent_at: said.sent_at,
             received_at: said.received_at,
@@ -885,11 +896,11 @@ impl GroupState {
         self.members[leader.index()].delay = Delay::default();
     }
 
-    /// History that a reported position belongs to.
+    /// History that a reported position belongs to, if the report tells that.
     ///
     /// For reports without a history: where writes are on a quorum there is only one. Elsewhere each epoch of a leader
-    /// counts as one, and followers are on that of the present leader, unless they still stand at a position that it never had.
-    fn lineage_of(&self, settings: &GroupSettings, said: &Observation, at: &Position) -> Option<Lineage> {
+    /// counts as one.
+    fn lineage_of(&self, settings: &GroupSettings, said: &Observation) -> Option<Lineage> {
         if said.lineage.is_some() {
             return said.lineage;
         }
@@ -898,17 +909,16 @@ impl GroupState {
         }
         // With a registry, histories are named by the registry's count and not by that of the member.
         let counts = !settings.registry || said.authority == Authority::Registry;
-        if let Some(epoch) = said.epoch.filter(|_| said.is_claim() && counts) {
-            return Some(self.history_of(settings, Some(epoch)));
+        let epoch = said.epoch.filter(|_| said.is_claim() && counts)?;
+        Some(self.history_of(settings, Some(epoch)))
+    }
+
+    /// History of the present leader, for a report that tells none. The member's [`Allegiance`] says whether it is on it.
+    fn assumed_lineage(&self, settings: &GroupSettings, said: &Observation) -> Option<Lineage> {
+        match self.lineage {
+            Some((present, since)) => (said.sent_at >= since).then_some(present),
+            None => Some(self.history_of(settings, None)),
         }
-        let Some((present, since)) = self.lineage else {
-            return Some(self.history_of(settings, None));
-        };
-        let last = self.members[said.member.index()].position.as_ref();
-        let diverged = last.filter(|last| {
-            last.position == *at && self.forks.satisfies((present, at), (last.lineage, at)) == Coverage::Lost
-        });
-        (said.sent_at >= since).then(|| diverged.map_or(present, |last| last.lineage))
     }
 
     fn history_of(&self, settings: &GroupSettings, epoch: Option<Epoch>) -> Lineage {
@@ -1078,6 +1088,7 @@ impl GroupState {
             LeaderFinding::Nobody => GroupPhase::NoLeader,
             LeaderFinding::Isolated => GroupPhase::Isolated,
         };
+        self.judge_allegiance();
         if phase != GroupPhase::Steady {
             self.unwritable_since.get_or_insert(now);
         }
@@ -1425,6 +1436,7 @@ impl GroupState {
         let first = known.position.as_ref().filter(|seen| seen.lineage == next);
         let seen = [&known.prior, &known.position].into_iter().flatten();
         let sure = { seen }.rfind(|seen| seen.lineage == last);
+        let sure = sure.filter(|seen| self.verdict(known, seen) == Following::Confirmed);
         if let Some(first) = first {
             // A member that starts anew without its data no longer has what it had.
             let sure = sure.filter(|seen| first.position.covers(&seen.position));

@@ -1290,7 +1290,7 @@ fn where_histories_have_no_names_each_leader_begins_one() {
     let mut scene = Scene::new();
     scene.settings.takeover_delay = Some(Duration::ZERO);
     scene.says_at(A, Role::Leader, term(1), "", 100);
-    scene.says_at(B, Role::Follower, None, "", 80);
+    scene.says_at(B, Role::Follower, term(1), "", 80);
     let first = scene.state.view().lineage.expect("one is written");
     scene.says_at(B, Role::Leader, term(2), "", 82);
     let view = scene.state.view();
@@ -1298,10 +1298,10 @@ fn where_histories_have_no_names_each_leader_begins_one() {
     use super::super::lineage::Coverage;
     assert_eq!(view.satisfies(B, first, &Position::U64(80)), Coverage::Covered);
     assert_eq!(view.satisfies(B, first, &Position::U64(83)), Coverage::Lost);
-    scene.says_at(A, Role::Follower, None, "", 90);
+    scene.says_at(A, Role::Follower, None, "", 82);
     let view = scene.state.view();
     let second = view.lineage.expect("another");
-    assert_eq!(view.satisfies(A, second, &Position::U64(90)), Coverage::Covered);
+    assert_eq!(view.satisfies(A, second, &Position::U64(82)), Coverage::Covered);
 }
 
 #[test]
