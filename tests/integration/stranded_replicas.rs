@@ -39,7 +39,7 @@ async fn a_replica_that_was_ahead_of_the_new_leader_serves_no_session_until_it_i
     reads_its_write(&proxy, 2).await;
     eventually_async("the status names it", || async {
         let overview = proxy.admin_get("/api/v1/overview").await;
-        overview.text().contains("replica_diverged")
+        overview.text().contains("replica_unconfirmed")
     })
     .await;
 

@@ -39,7 +39,6 @@ enum Trouble {
     /// With the age of its last report.
     Silent(Option<Duration>),
     ClaimsToLead,
-    Diverged,
     Unconfirmed,
     Stopped(Duration),
     FarBehind(Duration),
@@ -93,10 +92,10 @@ impl<'a> GroupReview<'a> {
         if self.now.since(since) < SETTLES + 2 * self.interval {
             return None;
         }
-        let reader = self.readers.iter().find(|(_, policy)| {
-            let is_spared = matches!(trouble, Trouble::Unconfirmed) && policy.level.is_session();
-            !is_spared && self.is_routed_to(member, *policy, &status)
-        });
+        let reader = self
+            .readers
+            .iter()
+            .find(|(_, policy)| self.is_routed_to(member, *policy, &status));
         let (impact, does) = match reader {
             Some((name, _)) => (
                 Impact::Later,
@@ -174,9 +173,6 @@ impl<'a> GroupReview<'a> {
         if known.role == Role::Reserved {
             return None;
         }
-        if known.following == Following::Diverged {
-            return Some(Trouble::Diverged);
-        }
         // Only the time up to its report is evidence.
         let lasted = |mark: &Option<(_, Moment)>| {
             mark.as_ref()
@@ -191,7 +187,8 @@ impl<'a> GroupReview<'a> {
         if !is_level && behind >= FAR_BEHIND + self.interval {
             return Some(Trouble::FarBehind(behind));
         }
-        if known.following == Following::Unconfirmed
+        if known.following != Following::Confirmed
+            && report.role != Role::Leader
             && self.readers.iter().any(|(_, policy)| uses_positions(policy))
         {
             return Some(Trouble::Unconfirmed);
@@ -264,15 +261,11 @@ impl<'a> GroupReview<'a> {
                 .why("Another member is the leader. If this one is a former leader, it may have the only copy of its last writes, \
                     and of any that bypass the proxy.")
                 .you("Stop this member, and save any writes that only it has before you make it a replica of the current leader."),
-            Trouble::Diverged => new("replica_diverged", "has writes that the leader lacks")
-                .why("This replica reported a position that the leader had not reached, so it probably still \
-                    follows a former leader. It may have the only copy of that leader's last writes.")
-                .you("Save any writes that only this replica has, then rebuild it from the current leader. Drain it in the meantime."),
             Trouble::Unconfirmed => new("replica_unconfirmed", "may still follow a former leader")
-                .why("This replica does not report the current epoch, and has not been seen to keep up with the \
-                    leader's writes yet. Until then, reads that depend on its position go to other members.")
-                .you("Check that it replicates from the current leader. If it does, this ends with further writes, or as soon as \
-                    the replica reports its leader's epoch or `timeline`."),
+                .why("This replica does not report the current epoch, or has a position that the leader lacked. Reads that \
+                    depend on its position go to other members until it is clear that it follows the current leader.")
+                .you("Check which server it replicates from. If that is a former leader, save any writes that only this replica \
+                    has, and rebuild it. Otherwise, make your replicas report their leader's epoch or a `timeline`."),
             Trouble::Stopped(time) => new("replica_stopped", "has stopped replicating")
                 .why(format!("This replica is missing writes from the leader, and its replication \
                     position has not advanced for {}.", span(time)))

@@ -284,8 +284,7 @@ impl Group {
             {
                 return Replicated::Outbid;
             }
-            // A follower can only be confirmed by writes, so these cannot wait for that.
-            let has_it = |member: &Member| view.reports(*member, lineage, position);
+            let has_it = |member: &Member| view.has_copy(*member, lineage, position);
             let trusted = view.trusted();
             let holders = trusted
                 .iter()

@@ -91,10 +91,11 @@ pub enum Following {
     /// The position belongs to that history.
     #[default]
     Confirmed,
-    /// Nothing shows that yet, so the position proves nothing to a read.
+    /// The member keeps up with the leader, but reports the epoch of a former one. That is enough for `ack`, because doubt
+    /// would fail every write, but not for reads, which the leader can serve instead.
+    Likely,
+    /// Nothing shows that it does.
     Unconfirmed,
-    /// The member has a position that the leader did not have. It only serves eventual reads.
-    Diverged,
 }
 
 /// Knowledge about one member.
@@ -210,13 +211,10 @@ impl LeaderKnowledge {
         each.map(|(place, member)| (Member(place as u16), member))
     }
 
-    /// Members that may serve levels above eventual: those of this cluster that neither wrongly claim to lead nor
-    /// have diverged.
+    /// Members that may serve levels above eventual: those of this cluster that do not wrongly claim to lead.
     #[must_use]
     pub fn trusted(&self) -> Set {
-        let honest = |member: &MemberView| {
-            !member.foreign && !member.stale_claimant && member.following != Following::Diverged
-        };
+        let honest = |member: &MemberView| !member.foreign && !member.stale_claimant;
         let trusted = self.all().filter(|(_, member)| honest(member));
         trusted.map(|(member, _)| member).collect()
     }
@@ -257,12 +255,19 @@ impl LeaderKnowledge {
         }
     }
 
-    /// True if a member reports that it has reached `position` of `lineage`, even if it is [`Following::Unconfirmed`].
+    /// True if a member reports that it has reached `position` of `lineage`, whoever it follows.
     #[must_use]
     pub fn reports(&self, member: Member, lineage: Lineage, position: &Position) -> bool {
         let reported = self.member(member).and_then(|member| member.position.as_ref());
         reported.is_some_and(|(own, at)| {
             self.forks.satisfies((*own, at), (lineage, position)) == Coverage::Covered
         })
+    }
+
+    /// True if a member counts for the `ack` of a write at `position` of `lineage`.
+    #[must_use]
+    pub fn has_copy(&self, member: Member, lineage: Lineage, position: &Position) -> bool {
+        (self.member(member)).is_some_and(|known| known.following != Following::Unconfirmed)
+            && self.reports(member, lineage, position)
     }
 }

@@ -596,10 +596,10 @@ impl Placing<'_> {
 
     /// Usable members that may serve levels above eventual.
     fn honest(&self) -> Set {
-        let is_eventual = self.policy.level == ConsistencyLevel::Eventual;
+        let is_session = self.policy.level.is_session();
         let mistaken = |member: &Member| {
             (self.view.member(*member)).is_none_or(|known| {
-                known.stale_claimant || (known.following == Following::Diverged && !is_eventual)
+                known.stale_claimant || (is_session && known.following != Following::Confirmed)
             })
         };
         self.usable.iter().filter(|member| !mistaken(member)).collect()

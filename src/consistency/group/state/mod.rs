@@ -379,6 +379,8 @@ struct PositionSeen {
     lineage: Lineage,
     origin: Origin,
     position: Position,
+    /// Time at which the first report of this position was received.
+    since: Moment,
     sent_at: Moment,
     received_at: Moment,
 }
@@ -438,6 +440,8 @@ pub struct GroupState {
     lineage: Option<(Lineage, Moment)>,
     /// Start of the leadership that the members' allegiance refers to.
     allegiance_since: Option<Moment>,
+    /// True once a follower has reported the epoch of its leader.
+    followers_know_epoch: bool,
     leader: Option<Leader>,
     candidate: Option<PendingLeader>,
     waiting: Option<WaitingLeader>,
@@ -476,6 +480,7 @@ impl GroupState {
             cluster_id: None,
             lineage: None,
             allegiance_since: None,
+            followers_know_epoch: false,
             leader: None,
             candidate: None,
             waiting: None,
@@ -585,7 +590,7 @@ impl GroupState {
                 .map(|seen| (seen.lineage, seen.position.clone())),
             following: self.following(Member(place as u16)),
             proven: self.proven(known),
-            lag: known.lag,
+            lag: (known.lag).filter(|_| self.following(Member(place as u16)) == Following::Confirmed),
         });
         LeaderKnowledge {
             phase: self.phase,
@@ -839,9 +844,11 @@ impl GroupState {
         };
         let leads = said.is_own() && self.is_word_of_leader(said);
         let known = &mut self.members[said.member.index()];
+        let same = known.position.as_ref().filter(|last| last.position == position);
         let seen = PositionSeen {
             lineage,
             origin,
+            since: same.map_or(said.received_at, |last| last.since),
             position,
             sent_at: said.sent_at,
             received_at: said.received_at,
@@ -1088,7 +1095,7 @@ impl GroupState {
             LeaderFinding::Nobody => GroupPhase::NoLeader,
             LeaderFinding::Isolated => GroupPhase::Isolated,
         };
-        self.judge_allegiance();
+        self.judge_allegiance(now);
         if phase != GroupPhase::Steady {
             self.unwritable_since.get_or_insert(now);
         }

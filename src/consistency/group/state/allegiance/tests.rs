@@ -6,14 +6,16 @@ use crate::group::lineage::Coverage;
 const A: Member = Member(0);
 const B: Member = Member(1);
 const C: Member = Member(2);
+/// Number of epochs before the first one of a test.
+const EARLIER: u64 = 5;
 
 /// Which members report an epoch.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Epochs {
     /// A follower reports that of the leader that it follows.
     Followed,
-    /// A follower goes on reporting the first one.
-    Outdated,
+    /// A follower reports the last one in which it has led, which for C was before all others.
+    Own,
     /// A follower reports the current one, whoever it follows.
     Current,
     OnlyLeaders,
@@ -22,7 +24,7 @@ enum Epochs {
 
 const ALL: [Epochs; 5] = [
     Epochs::Followed,
-    Epochs::Outdated,
+    Epochs::Own,
     Epochs::Current,
     Epochs::OnlyLeaders,
     Epochs::Nobody,
@@ -83,16 +85,16 @@ impl Group {
 
     fn leads(&mut self, member: Member, epoch: u64, position: u64) {
         self.current = self.current.max(epoch);
-        let epoch = (self.epochs != Epochs::Nobody).then_some(epoch);
+        let epoch = (self.epochs != Epochs::Nobody).then_some(epoch + EARLIER);
         self.reports(member, Role::Leader, epoch, position);
     }
 
     /// The member really follows the leader of `epoch`.
     fn follows(&mut self, member: Member, epoch: u64, position: u64) {
         let epoch = match self.epochs {
-            Epochs::Followed => Some(epoch),
-            Epochs::Outdated => Some(1),
-            Epochs::Current => Some(self.current),
+            Epochs::Followed => Some(epoch + EARLIER),
+            Epochs::Own => Some(1),
+            Epochs::Current => Some(self.current + EARLIER),
             Epochs::OnlyLeaders | Epochs::Nobody => None,
         };
         self.reports(member, Role::Follower, epoch, position);
@@ -109,7 +111,7 @@ impl Group {
     fn acknowledges(&self, position: u64) -> bool {
         let view = self.state.view();
         let lineage = view.lineage.expect("a history");
-        view.trusted().contains(C) && view.reports(C, lineage, &Position::U64(position))
+        view.has_copy(C, lineage, &Position::U64(position))
     }
 }
 
@@ -169,44 +171,108 @@ fn a_follower_that_the_leader_had_passed_before_the_proxy_started_does_not_have_
 }
 
 #[test]
+fn a_follower_that_was_ahead_at_the_takeover_is_not_level_when_the_leader_gets_there() {
+    for epochs in ALL {
+        let mut group = Group::steady(epochs);
+        group.follows(C, 1, 104);
+        group.now = group.now.plus(Duration::from_secs(10));
+        group.leads(B, 2, 100);
+        group.leads(B, 2, 104);
+        group.follows(C, 1, 104);
+        assert!(!group.serves(101) && !group.acknowledges(101), "{epochs:?}");
+    }
+}
+
+#[test]
 fn a_follower_of_a_former_leader_that_still_takes_writes_is_not_confirmed() {
     for epochs in [Epochs::Followed, Epochs::OnlyLeaders] {
         let mut group = Group::failed_over(epochs);
         for position in (110..200).step_by(10) {
-            group.leads(A, 1, position - 1);
-            group.follows(C, 1, position - 1);
             group.leads(B, 2, position);
-            assert!(!group.serves(101), "{epochs:?} at {position}");
+            group.follows(C, 1, position + 1);
+            group.leads(A, 1, position + 2);
+            assert!(
+                !group.serves(101) && !group.acknowledges(101),
+                "{epochs:?} at {position}"
+            );
         }
     }
 }
 
 #[test]
-fn a_follower_that_keeps_up_is_confirmed_whatever_it_reports_and_counts_for_ack_at_once() {
+fn an_older_epoch_is_believed_where_followers_report_that_of_their_leader() {
+    let mut group = Group::failed_over(Epochs::Followed);
+    for position in 101..120 {
+        group.leads(B, 2, position);
+        group.follows(C, 1, position);
+        assert!(!group.serves(101));
+    }
+    group.follows(C, 2, 119);
+    assert!(group.serves(119));
+}
+
+#[test]
+fn a_follower_that_keeps_up_is_confirmed_and_counts_for_ack() {
     for epochs in ALL {
         for lag in [0, 1, 4] {
             for mut group in [Group::failed_over(epochs), Group::new(epochs)] {
+                group.leads(B, 2, 100);
+                group.follows(C, 2, 100);
                 for position in 101..120 {
                     group.leads(B, 2, position);
-                    let own = (position - lag).max(100);
-                    group.follows(C, 2, own);
-                    assert!(group.acknowledges(own), "{epochs:?}, {lag} behind {position}");
+                    group.follows(C, 2, (position - lag).max(100));
+                    assert!(
+                        lag > 0 || group.acknowledges(position),
+                        "{epochs:?} at {position}"
+                    );
                 }
-                assert!(group.serves(115), "{epochs:?}, {lag} behind");
+                assert!(
+                    group.serves(115) && group.acknowledges(115),
+                    "{epochs:?}, {lag} behind"
+                );
             }
         }
     }
 }
 
 #[test]
-fn a_follower_that_is_level_needs_no_writes_unless_it_reports_an_older_epoch() {
+fn a_follower_need_not_wait_until_the_leader_has_made_up_for_a_large_loss() {
     for epochs in ALL {
-        for mut group in [Group::failed_over(epochs), Group::new(epochs)] {
+        let mut group = Group::steady(epochs);
+        group.leads(A, 1, 90_000);
+        group.now = group.now.plus(Duration::from_secs(10));
+        for position in 100..105 {
+            group.leads(B, 2, position);
+            group.follows(C, 2, position);
+        }
+        group.leads(B, 2, 110);
+        assert!(group.serves(104), "{epochs:?}");
+    }
+}
+
+#[test]
+fn a_follower_that_is_level_needs_no_writes_unless_a_new_proxy_finds_it_in_an_older_epoch() {
+    for epochs in ALL {
+        for (mut group, is_new) in [(Group::failed_over(epochs), false), (Group::new(epochs), true)] {
             group.leads(B, 2, 100);
             group.follows(C, 2, 100);
-            assert_eq!(group.serves(100), epochs != Epochs::Outdated, "{epochs:?}");
+            assert_eq!(
+                group.serves(100),
+                !(is_new && epochs == Epochs::Own),
+                "{epochs:?}"
+            );
         }
     }
+}
+
+#[test]
+fn a_follower_in_the_current_epoch_may_be_ahead_of_a_leader_that_reports_late() {
+    let mut group = Group::failed_over(Epochs::Followed);
+    for position in [110, 120] {
+        group.follows(C, 2, position);
+        group.leads(B, 2, position - 5);
+    }
+    assert!(group.serves(115));
 }
 
 #[test]
@@ -224,7 +290,7 @@ fn a_follower_that_has_been_rebuilt_serves_again() {
 
 #[test]
 fn a_follower_that_moves_while_a_successor_waits_does_not_have_the_lost_writes() {
-    for epochs in [Epochs::Followed, Epochs::Outdated, Epochs::OnlyLeaders] {
+    for epochs in [Epochs::Followed, Epochs::OnlyLeaders] {
         let mut group = Group::steady(epochs);
         group.leads(A, 1, 101);
         group.leads(B, 2, 102);

@@ -1,0 +1,151 @@
+//! Probation: the evidence that one follower has given under the present leader.
+
+use bellwether_core::moment::Moment;
+
+use super::super::PositionSeen;
+use crate::group::position::Position;
+use crate::group::view::Following;
+
+/// Number of times that a follower has to catch up if a leader change is known. Replaying a backlog is good for one, and for
+/// two if a probe sees it half done.
+const ROUNDS: usize = 3;
+
+/// What the epoch of a follower says about it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum EpochSign {
+    /// It is that of the leader.
+    Current,
+    /// There is none.
+    Silent,
+    /// It is older, but this service may tell the epoch only to its leader.
+    Older,
+    /// It is older, although the followers of this service report that of their leader.
+    Former,
+}
+
+/// Another member that claims to lead, or did when it was last heard. A follower may have its data from there.
+#[derive(Debug)]
+pub(super) struct Rival {
+    pub(super) seen: PositionSeen,
+    pub(super) is_alive: bool,
+}
+
+/// Conclusion about a follower.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Outcome {
+    /// It follows this leader, and need not be watched any more.
+    Passed,
+    ForNow(Following),
+}
+
+#[derive(Debug, Clone, PartialEq, Default)]
+pub(in super::super) struct Probation {
+    /// Time of the leader change that began it; `None` for a member that has just been met.
+    changed_at: Option<Moment>,
+    /// First position that the follower has reported since.
+    first: Option<Position>,
+    /// A position of the follower that the leader was found to lack afterwards, so that it cannot have come from there.
+    ahead_at: Option<Position>,
+    progress: Option<Progress>,
+}
+
+/// The times that a follower has caught up with the leader.
+#[derive(Debug, Clone, PartialEq)]
+struct Progress {
+    /// Its position at the start of this round.
+    from: Position,
+    /// First position of the leader beyond that. Reaching it completes the round.
+    goal: Option<Position>,
+    /// A goal that it had reached by that time, and that rivals have not been asked about since.
+    reached: Option<(Position, Moment)>,
+    rounds: usize,
+    /// Positions to which it has moved and at which it was exactly level, which no other source explains.
+    levels: Vec<Position>,
+}
+
+impl Probation {
+    pub(super) fn after_change(at: Moment) -> Self {
+        Self {
+            changed_at: Some(at),
+            ..Self::default()
+        }
+    }
+
+    /// Takes the latest positions of the follower and of the leader.
+    pub(super) fn judge(
+        &mut self,
+        own: &PositionSeen,
+        leader: &PositionSeen,
+        sign: EpochSign,
+        rivals: &[Rival],
+    ) -> Outcome {
+        let at = &own.position;
+        if leader.sent_at > own.since && !leader.position.covers(at) {
+            self.ahead_at = Some(at.clone());
+            self.progress = None;
+        }
+        if self.changed_at.is_some_and(|changed| own.sent_at < changed) {
+            return Outcome::ForNow(Following::Unconfirmed);
+        }
+        let has_moved = self.first.get_or_insert_with(|| at.clone()) != at;
+        // It may seem to be ahead all the time if the leader updates its position only now and then.
+        if sign == EpochSign::Current && has_moved {
+            return Outcome::Passed;
+        }
+        self.ahead_at.take_if(|ahead| ahead != at);
+        self.progress.take_if(|progress| !at.covers(&progress.from));
+        let progress = self.progress.get_or_insert_with(|| Progress::new(at));
+        if self.ahead_at.is_some() {
+            return Outcome::ForNow(Following::Unconfirmed);
+        }
+        let is_level = *at == leader.position;
+        let times = progress.advance(own, &leader.position, is_level && has_moved, rivals);
+        // A proxy that has missed the failover has not seen whether the leader has only just come to the same number.
+        let is_surely_level = is_level && (has_moved || self.changed_at.is_some());
+        match sign {
+            EpochSign::Current if leader.position.covers(at) => Outcome::Passed,
+            // Nothing suggests that there has been a failover.
+            EpochSign::Silent if self.changed_at.is_none() && (is_level || times > 0) => Outcome::Passed,
+            EpochSign::Former if is_surely_level || times >= ROUNDS => Outcome::ForNow(Following::Likely),
+            _ if times >= ROUNDS => Outcome::Passed,
+            // It may still have the last writes of the former leader to replay.
+            _ if is_surely_level => Outcome::ForNow(Following::Confirmed),
+            _ => Outcome::ForNow(Following::Unconfirmed),
+        }
+    }
+}
+
+impl Progress {
+    fn new(from: &Position) -> Self {
+        Self {
+            from: from.clone(),
+            goal: None,
+            reached: None,
+            rounds: 0,
+            levels: Vec::new(),
+        }
+    }
+
+    /// Returns how often the follower has caught up.
+    fn advance(&mut self, own: &PositionSeen, leader: &Position, is_level: bool, rivals: &[Rival]) -> usize {
+        if is_level && self.levels.len() < ROUNDS && !self.levels.contains(leader) {
+            self.levels.push(leader.clone());
+        }
+        if self.goal.is_none() && !self.from.covers(leader) {
+            self.goal = Some(leader.clone());
+        }
+        if let Some(goal) = self.goal.take_if(|goal| own.position.covers(goal)) {
+            self.from = own.position.clone();
+            self.reached.get_or_insert((goal, own.received_at));
+        }
+        let is_answered = |at: Moment| {
+            rivals
+                .iter()
+                .all(|rival| !rival.is_alive || rival.seen.sent_at > at)
+        };
+        if let Some((goal, _)) = self.reached.take_if(|(_, at)| is_answered(*at)) {
+            self.rounds += usize::from(!rivals.iter().any(|rival| rival.seen.position.covers(&goal)));
+        }
+        self.rounds.max(self.levels.len())
+    }
+}
