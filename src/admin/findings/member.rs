@@ -181,17 +181,14 @@ impl<'a> GroupReview<'a> {
         if report.position.is_some() && lasted(&watch.stays) >= STOPPED {
             return Some(Trouble::Stopped(lasted(&watch.stays)));
         }
+        if known.following != Following::Confirmed && report.role != Role::Leader {
+            return Some(Trouble::Unconfirmed);
+        }
         let is_level = known.position.is_some() && watch.stays.is_none();
         let staleness = self.view.staleness(member, report.sent_at);
         let behind = staleness.map_or(lasted(&watch.lacks), Staleness::age);
         if !is_level && behind >= FAR_BEHIND + self.interval {
             return Some(Trouble::FarBehind(behind));
-        }
-        if known.following != Following::Confirmed
-            && report.role != Role::Leader
-            && self.readers.iter().any(|(_, policy)| uses_positions(policy))
-        {
-            return Some(Trouble::Unconfirmed);
         }
         let (reader, _) = self
             .readers
@@ -262,8 +259,8 @@ impl<'a> GroupReview<'a> {
                     and of any that bypass the proxy.")
                 .you("Stop this member, and save any writes that only it has before you make it a replica of the current leader."),
             Trouble::Unconfirmed => new("replica_unconfirmed", "may still follow a former leader")
-                .why("This replica does not report the current epoch, or has a position that the leader lacked. Reads that \
-                    depend on its position go to other members until it is clear that it follows the current leader.")
+                .why("This replica does not report the current epoch, or has a position that the leader lacked. Until it is \
+                    clear that it follows the current leader, it serves no reads that depend on its position, and may not count for `ack`.")
                 .you("Check which server it replicates from. If that is a former leader, save any writes that only this replica \
                     has, and rebuild it. Otherwise, make your replicas report their leader's epoch or a `timeline`."),
             Trouble::Stopped(time) => new("replica_stopped", "has stopped replicating")
@@ -281,10 +278,6 @@ impl<'a> GroupReview<'a> {
                     be well above `leader.interval`."),
         }
     }
-}
-
-const fn uses_positions(policy: &ReadPolicy) -> bool {
-    policy.level.is_session() || matches!(policy.level, ConsistencyLevel::BoundedStaleness(_))
 }
 
 /// True for the problem of a member that gets reads all the same. No request fails, but users may be affected.

@@ -1,5 +1,7 @@
 //! Probation: the evidence that one follower has given under the present leader.
 
+use std::time::Duration;
+
 use bellwether_core::moment::Moment;
 
 use super::super::PositionSeen;
@@ -9,6 +11,8 @@ use crate::group::view::Following;
 /// Number of times that a follower has to catch up if a leader change is known. Replaying a backlog is good for one, and for
 /// two if a probe sees it half done.
 const ROUNDS: usize = 3;
+/// Greatest lag of a follower that is close behind the leader. A backlog can look like any lag, but only by chance like this.
+const CLOSE: Duration = Duration::from_secs(1);
 
 /// What the epoch of a follower says about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -55,12 +59,22 @@ struct Progress {
     /// Its position at the start of this round.
     from: Position,
     /// First position of the leader beyond that. Reaching it completes the round.
-    goal: Option<Position>,
+    goal: Option<Goal>,
     /// A goal that it had reached by that time, and that rivals have not been asked about since.
-    reached: Option<(Position, Moment)>,
+    reached: Option<(Goal, Moment)>,
+    /// Rounds that no rival explains.
     rounds: usize,
-    /// Positions to which it has moved and at which it was exactly level, which no other source explains.
-    levels: Vec<Position>,
+    /// Those of them in which it was close behind the leader.
+    close_rounds: usize,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+struct Goal {
+    position: Position,
+    /// Time at which the leader was asked for it.
+    asked_at: Moment,
+    /// False once the follower was found beyond it too early, or short of it too late.
+    is_close: bool,
 }
 
 impl Probation {
@@ -82,7 +96,6 @@ impl Probation {
         let at = &own.position;
         if leader.sent_at > own.since && !leader.position.covers(at) {
             self.ahead_at = Some(at.clone());
-            self.progress = None;
         }
         if self.changed_at.is_some_and(|changed| own.sent_at < changed) {
             return Outcome::ForNow(Following::Unconfirmed);
@@ -99,17 +112,21 @@ impl Probation {
             return Outcome::ForNow(Following::Unconfirmed);
         }
         let is_level = *at == leader.position;
-        let times = progress.advance(own, &leader.position, is_level && has_moved, rivals);
+        progress.advance(own, leader, rivals);
         // A proxy that has missed the failover has not seen whether the leader has only just come to the same number.
         let is_surely_level = is_level && (has_moved || self.changed_at.is_some());
+        let keeps_close = progress.close_rounds >= ROUNDS;
         match sign {
             EpochSign::Current if leader.position.covers(at) => Outcome::Passed,
             // Nothing suggests that there has been a failover.
-            EpochSign::Silent if self.changed_at.is_none() && (is_level || times > 0) => Outcome::Passed,
-            EpochSign::Former if is_surely_level || times >= ROUNDS => Outcome::ForNow(Following::Likely),
-            _ if times >= ROUNDS => Outcome::Passed,
+            EpochSign::Silent if self.changed_at.is_none() && (is_level || progress.rounds > 0) => {
+                Outcome::Passed
+            }
+            EpochSign::Silent if progress.rounds >= ROUNDS => Outcome::Passed,
+            EpochSign::Older if keeps_close => Outcome::Passed,
             // It may still have the last writes of the former leader to replay.
-            _ if is_surely_level => Outcome::ForNow(Following::Confirmed),
+            EpochSign::Silent | EpochSign::Older if is_surely_level => Outcome::ForNow(Following::Confirmed),
+            _ if is_level || keeps_close => Outcome::ForNow(Following::Likely),
             _ => Outcome::ForNow(Following::Unconfirmed),
         }
     }
@@ -122,21 +139,26 @@ impl Progress {
             goal: None,
             reached: None,
             rounds: 0,
-            levels: Vec::new(),
+            close_rounds: 0,
         }
     }
 
-    /// Returns how often the follower has caught up.
-    fn advance(&mut self, own: &PositionSeen, leader: &Position, is_level: bool, rivals: &[Rival]) -> usize {
-        if is_level && self.levels.len() < ROUNDS && !self.levels.contains(leader) {
-            self.levels.push(leader.clone());
+    fn advance(&mut self, own: &PositionSeen, leader: &PositionSeen, rivals: &[Rival]) {
+        if self.goal.is_none() && !self.from.covers(&leader.position) {
+            self.goal = Some(Goal {
+                position: leader.position.clone(),
+                asked_at: leader.sent_at,
+                is_close: leader.position.covers(&own.position),
+            });
         }
-        if self.goal.is_none() && !self.from.covers(leader) {
-            self.goal = Some(leader.clone());
-        }
-        if let Some(goal) = self.goal.take_if(|goal| own.position.covers(goal)) {
+        if let Some(goal) = self.goal.take_if(|goal| own.position.covers(&goal.position)) {
             self.from = own.position.clone();
-            self.reached.get_or_insert((goal, own.received_at));
+            match own.position == leader.position {
+                true => self.count(true),
+                false => _ = self.reached.get_or_insert((goal, own.received_at)),
+            }
+        } else if let Some(goal) = &mut self.goal {
+            goal.is_close &= own.sent_at.since(goal.asked_at) <= CLOSE;
         }
         let is_answered = |at: Moment| {
             rivals
@@ -144,8 +166,17 @@ impl Progress {
                 .all(|rival| !rival.is_alive || rival.seen.sent_at > at)
         };
         if let Some((goal, _)) = self.reached.take_if(|(_, at)| is_answered(*at)) {
-            self.rounds += usize::from(!rivals.iter().any(|rival| rival.seen.position.covers(&goal)));
+            let explains = |rival: &Rival| {
+                rival.seen.position.covers(&goal.position) && (rival.is_alive || !goal.is_close)
+            };
+            if !rivals.iter().any(explains) {
+                self.count(goal.is_close);
+            }
         }
-        self.rounds.max(self.levels.len())
+    }
+
+    fn count(&mut self, is_close: bool) {
+        self.rounds += 1;
+        self.close_rounds += usize::from(is_close);
     }
 }

@@ -236,17 +236,54 @@ fn a_follower_that_keeps_up_is_confirmed_and_counts_for_ack() {
 }
 
 #[test]
-fn a_follower_need_not_wait_until_the_leader_has_made_up_for_a_large_loss() {
+fn a_follower_that_is_close_behind_need_not_wait_until_the_leader_has_made_up_for_a_large_loss() {
     for epochs in ALL {
-        let mut group = Group::steady(epochs);
-        group.leads(A, 1, 90_000);
-        group.now = group.now.plus(Duration::from_secs(10));
-        for position in 100..105 {
-            group.leads(B, 2, position);
-            group.follows(C, 2, position);
+        for lag in [0, 1] {
+            let mut group = Group::steady(epochs);
+            group.leads(A, 1, 90_000);
+            group.now = group.now.plus(Duration::from_secs(10));
+            for position in 101..110 {
+                group.leads(B, 2, position);
+                group.follows(C, 2, position - lag);
+            }
+            group.leads(B, 2, 120);
+            assert!(group.serves(108) && group.acknowledges(108), "{epochs:?}");
         }
-        group.leads(B, 2, 110);
-        assert!(group.serves(104), "{epochs:?}");
+    }
+}
+
+#[test]
+fn a_slow_backlog_is_not_taken_for_lag() {
+    let after_loss = |epochs| {
+        let mut group = Group::steady(epochs);
+        group.leads(A, 1, 200);
+        group.now = group.now.plus(Duration::from_secs(10));
+        group
+    };
+    for mut group in [
+        after_loss(Epochs::OnlyLeaders),
+        after_loss(Epochs::Nobody),
+        Group::new(Epochs::Followed),
+    ] {
+        for position in 101..200 {
+            group.leads(B, 2, position);
+            group.follows(C, 1, (position - 15).max(100));
+            assert!(
+                !group.serves(101) && !group.acknowledges(101),
+                "{:?} at {position}",
+                group.epochs
+            );
+        }
+    }
+}
+
+#[test]
+fn a_level_follower_acknowledges_the_first_write_of_a_new_proxy() {
+    for epochs in ALL {
+        let mut group = Group::new(epochs);
+        group.leads(B, 2, 101);
+        group.follows(C, 2, 101);
+        assert!(group.acknowledges(101), "{epochs:?}");
     }
 }
 
@@ -266,13 +303,15 @@ fn a_follower_that_is_level_needs_no_writes_unless_a_new_proxy_finds_it_in_an_ol
 }
 
 #[test]
-fn a_follower_in_the_current_epoch_may_be_ahead_of_a_leader_that_reports_late() {
-    let mut group = Group::failed_over(Epochs::Followed);
-    for position in [110, 120] {
-        group.follows(C, 2, position);
-        group.leads(B, 2, position - 5);
+fn a_follower_may_be_ahead_of_a_leader_that_reports_late() {
+    for epochs in [Epochs::Followed, Epochs::OnlyLeaders, Epochs::Nobody] {
+        let mut group = Group::failed_over(epochs);
+        for position in (110..=190).step_by(10) {
+            group.follows(C, 2, position);
+            group.leads(B, 2, position - 5);
+        }
+        assert!(group.serves(185), "{epochs:?}");
     }
-    assert!(group.serves(115));
 }
 
 #[test]
