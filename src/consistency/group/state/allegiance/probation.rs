@@ -11,8 +11,10 @@ use crate::group::view::Following;
 /// Number of times that a follower has to catch up if a leader change is known. Replaying a backlog is good for one, and for
 /// two if a probe sees it half done.
 const ROUNDS: usize = 3;
-/// Greatest lag of a follower that is close behind the leader. A backlog can look like any lag, but only by chance like this.
+/// Greatest lag of a follower that is close behind the leader.
 const CLOSE: Duration = Duration::from_secs(1);
+/// Time for which it has to stay there. A backlog can look like any lag, and is close for a moment while it overtakes the leader.
+const CLOSE_FOR: Duration = Duration::from_secs(3);
 
 /// What the epoch of a follower says about it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,8 +66,15 @@ struct Progress {
     reached: Option<(Goal, Moment)>,
     /// Rounds that no rival explains.
     rounds: usize,
-    /// Those of them in which it was close behind the leader.
-    close_rounds: usize,
+    /// Its latest rounds close behind the leader, unless it has been ahead or far behind since.
+    streak: Option<Streak>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+struct Streak {
+    first: Moment,
+    last: Moment,
+    rounds: usize,
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -109,13 +118,15 @@ impl Probation {
         self.progress.take_if(|progress| !at.covers(&progress.from));
         let progress = self.progress.get_or_insert_with(|| Progress::new(at));
         if self.ahead_at.is_some() {
+            progress.streak = None;
             return Outcome::ForNow(Following::Unconfirmed);
         }
         let is_level = *at == leader.position;
         progress.advance(own, leader, rivals);
         // A proxy that has missed the failover has not seen whether the leader has only just come to the same number.
         let is_surely_level = is_level && (has_moved || self.changed_at.is_some());
-        let keeps_close = progress.close_rounds >= ROUNDS;
+        let keeps_close = (progress.streak)
+            .is_some_and(|streak| streak.rounds >= ROUNDS && streak.last.since(streak.first) >= CLOSE_FOR);
         match sign {
             EpochSign::Current if leader.position.covers(at) => Outcome::Passed,
             // Nothing suggests that there has been a failover.
@@ -123,11 +134,11 @@ impl Probation {
                 Outcome::Passed
             }
             EpochSign::Silent if progress.rounds >= ROUNDS => Outcome::Passed,
-            EpochSign::Older if keeps_close => Outcome::Passed,
+            EpochSign::Older if keeps_close && progress.rounds >= ROUNDS => Outcome::Passed,
+            _ if !is_surely_level && !keeps_close => Outcome::ForNow(Following::Unconfirmed),
+            EpochSign::Former => Outcome::ForNow(Following::Likely),
             // It may still have the last writes of the former leader to replay.
-            EpochSign::Silent | EpochSign::Older if is_surely_level => Outcome::ForNow(Following::Confirmed),
-            _ if is_level || keeps_close => Outcome::ForNow(Following::Likely),
-            _ => Outcome::ForNow(Following::Unconfirmed),
+            _ => Outcome::ForNow(Following::Confirmed),
         }
     }
 }
@@ -139,7 +150,7 @@ impl Progress {
             goal: None,
             reached: None,
             rounds: 0,
-            close_rounds: 0,
+            streak: None,
         }
     }
 
@@ -153,30 +164,33 @@ impl Progress {
         }
         if let Some(goal) = self.goal.take_if(|goal| own.position.covers(&goal.position)) {
             self.from = own.position.clone();
-            match own.position == leader.position {
-                true => self.count(true),
-                false => _ = self.reached.get_or_insert((goal, own.received_at)),
-            }
-        } else if let Some(goal) = &mut self.goal {
-            goal.is_close &= own.sent_at.since(goal.asked_at) <= CLOSE;
+            self.reached.get_or_insert((goal, own.received_at));
+        } else if let Some(goal) = &mut self.goal
+            && own.sent_at.since(goal.asked_at) > CLOSE
+        {
+            goal.is_close = false;
+            self.streak = None;
         }
         let is_answered = |at: Moment| {
             rivals
                 .iter()
                 .all(|rival| !rival.is_alive || rival.seen.sent_at > at)
         };
-        if let Some((goal, _)) = self.reached.take_if(|(_, at)| is_answered(*at)) {
-            let explains = |rival: &Rival| {
-                rival.seen.position.covers(&goal.position) && (rival.is_alive || !goal.is_close)
-            };
-            if !rivals.iter().any(explains) {
-                self.count(goal.is_close);
-            }
+        let Some((goal, at)) = self.reached.take_if(|(_, at)| is_answered(*at)) else {
+            return;
+        };
+        let sources = || {
+            rivals
+                .iter()
+                .filter(|rival| rival.seen.position.covers(&goal.position))
+        };
+        self.rounds += usize::from(sources().next().is_none());
+        if goal.is_close && !sources().any(|rival| rival.is_alive) {
+            self.streak = Some(Streak {
+                first: self.streak.map_or(at, |streak| streak.first),
+                last: at,
+                rounds: self.streak.map_or(1, |streak| streak.rounds + 1),
+            });
         }
-    }
-
-    fn count(&mut self, is_close: bool) {
-        self.rounds += 1;
-        self.close_rounds += usize::from(is_close);
     }
 }

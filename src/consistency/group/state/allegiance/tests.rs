@@ -218,7 +218,7 @@ fn a_follower_that_keeps_up_is_confirmed_and_counts_for_ack() {
             for mut group in [Group::failed_over(epochs), Group::new(epochs)] {
                 group.leads(B, 2, 100);
                 group.follows(C, 2, 100);
-                for position in 101..120 {
+                for position in 101..140 {
                     group.leads(B, 2, position);
                     group.follows(C, 2, (position - lag).max(100));
                     assert!(
@@ -242,11 +242,11 @@ fn a_follower_that_is_close_behind_need_not_wait_until_the_leader_has_made_up_fo
             let mut group = Group::steady(epochs);
             group.leads(A, 1, 90_000);
             group.now = group.now.plus(Duration::from_secs(10));
-            for position in 101..110 {
+            for position in 101..130 {
                 group.leads(B, 2, position);
                 group.follows(C, 2, position - lag);
             }
-            group.leads(B, 2, 120);
+            group.leads(B, 2, 140);
             assert!(group.serves(108) && group.acknowledges(108), "{epochs:?}");
         }
     }
@@ -278,13 +278,34 @@ fn a_slow_backlog_is_not_taken_for_lag() {
 }
 
 #[test]
-fn a_level_follower_acknowledges_the_first_write_of_a_new_proxy() {
-    for epochs in ALL {
-        let mut group = Group::new(epochs);
-        group.leads(B, 2, 101);
-        group.follows(C, 2, 101);
-        assert!(group.acknowledges(101), "{epochs:?}");
+fn a_backlog_that_overtakes_the_leader_is_not_taken_for_keeping_up() {
+    let after_loss = |epochs| {
+        let mut group = Group::steady(epochs);
+        group.leads(A, 1, 9000);
+        group.now = group.now.plus(Duration::from_secs(10));
+        group
+    };
+    let witnesses = [Epochs::Followed, Epochs::Own, Epochs::OnlyLeaders, Epochs::Nobody].map(after_loss);
+    for mut group in witnesses.into_iter().chain([Group::new(Epochs::Followed)]) {
+        for step in 0..100 {
+            group.leads(B, 2, 1000 + 20 * step);
+            group.follows(C, 1, 101 + 40 * step);
+            assert!(
+                !group.serves(101) && !group.acknowledges(101),
+                "{:?} in step {step}",
+                group.epochs
+            );
+        }
     }
+}
+
+#[test]
+fn a_new_proxy_does_not_count_a_follower_in_an_older_epoch_that_is_level_by_chance() {
+    let mut group = Group::new(Epochs::Followed);
+    group.leads(B, 2, 100);
+    group.follows(C, 1, 101);
+    group.leads(B, 2, 101);
+    assert!(!group.serves(101) && !group.acknowledges(101));
 }
 
 #[test]
