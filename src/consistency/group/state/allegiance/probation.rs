@@ -134,11 +134,15 @@ impl Probation {
                 Outcome::Passed
             }
             EpochSign::Silent if progress.rounds >= ROUNDS => Outcome::Passed,
-            EpochSign::Older if keeps_close && progress.rounds >= ROUNDS => Outcome::Passed,
-            _ if !is_surely_level && !keeps_close => Outcome::ForNow(Following::Unconfirmed),
-            EpochSign::Former => Outcome::ForNow(Following::Likely),
+            // Only a proxy that has seen the change knows how far a backlog can go.
+            EpochSign::Older if self.changed_at.is_some() && keeps_close && progress.rounds >= ROUNDS => {
+                Outcome::Passed
+            }
             // It may still have the last writes of the former leader to replay.
-            _ => Outcome::ForNow(Following::Confirmed),
+            EpochSign::Silent if is_surely_level || keeps_close => Outcome::ForNow(Following::Confirmed),
+            EpochSign::Older if is_surely_level => Outcome::ForNow(Following::Confirmed),
+            _ if is_surely_level || keeps_close => Outcome::ForNow(Following::Likely),
+            _ => Outcome::ForNow(Following::Unconfirmed),
         }
     }
 }

@@ -215,7 +215,7 @@ fn an_older_epoch_is_believed_where_followers_report_that_of_their_leader() {
 fn a_follower_that_keeps_up_is_confirmed_and_counts_for_ack() {
     for epochs in ALL {
         for lag in [0, 1, 4] {
-            for mut group in [Group::failed_over(epochs), Group::new(epochs)] {
+            for (mut group, is_new) in [(Group::failed_over(epochs), false), (Group::new(epochs), true)] {
                 group.leads(B, 2, 100);
                 group.follows(C, 2, 100);
                 for position in 101..140 {
@@ -226,10 +226,10 @@ fn a_follower_that_keeps_up_is_confirmed_and_counts_for_ack() {
                         "{epochs:?} at {position}"
                     );
                 }
-                assert!(
-                    group.serves(115) && group.acknowledges(115),
-                    "{epochs:?}, {lag} behind"
-                );
+                assert!(group.acknowledges(115), "{epochs:?}, {lag} behind");
+                // To a new proxy, that looks like a backlog which is replayed at the pace of the leader.
+                let is_doubtful = is_new && epochs == Epochs::Own && lag > 0;
+                assert_eq!(group.serves(115), !is_doubtful, "{epochs:?}, {lag} behind");
             }
         }
     }
@@ -247,7 +247,8 @@ fn a_follower_that_is_close_behind_need_not_wait_until_the_leader_has_made_up_fo
                 group.follows(C, 2, position - lag);
             }
             group.leads(B, 2, 140);
-            assert!(group.serves(108) && group.acknowledges(108), "{epochs:?}");
+            assert!(group.acknowledges(108), "{epochs:?}");
+            assert_eq!(group.serves(108), epochs != Epochs::Own, "{epochs:?}");
         }
     }
 }
